@@ -46,7 +46,8 @@ impl GitServer {
 
     /// Starts a server on a listener, which may be in another network namespace.
     pub fn serve(listener: TcpListener) -> Result<Self> {
-        let (temporary, address) = (tempfile::tempdir()?, listener.local_addr()?);
+        let temporary = tempfile::tempdir()?;
+        let address = listener.local_addr()?;
         let root = temporary.path().to_owned();
         let server =
             Self { address, work_tree: root.join("stacks.git"), state: Arc::default(), _root: temporary };

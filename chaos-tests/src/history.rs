@@ -130,13 +130,15 @@ impl Events {
     }
 
     fn unlink(&mut self, at: usize) {
-        let (previous, next) = (self.previous[at], self.next[at]);
+        let previous = self.previous[at];
+        let next = self.next[at];
         self.next[previous] = next;
         self.previous[next] = previous;
     }
 
     fn relink(&mut self, at: usize) {
-        let (previous, next) = (self.previous[at], self.next[at]);
+        let previous = self.previous[at];
+        let next = self.next[at];
         self.next[previous] = at;
         self.previous[next] = at;
     }

@@ -246,7 +246,8 @@ fn down_leaves_nothing() -> Result<()> {
     let Some(base) = lab_base() else { return Ok(()) };
     let mut lab = Lab::up(&options(&base, "down", 2))?;
     lab.keep();
-    let (directory, link) = (lab.directory().to_path_buf(), host_link_index(&lab)?);
+    let directory = lab.directory().to_path_buf();
+    let link = host_link_index(&lab)?;
     lab.node("n1")
         .exec(&["sh", "-c", "mkdir /run/m; mount -t tmpfs none /run/m; setsid sleep 1000 &"])?
         .ok()?;
@@ -290,7 +291,8 @@ fn a_node_disk_is_limited_survives_a_power_cycle_and_is_removed_with_the_lab() -
     let Some(base) = lab_base() else { return Ok(()) };
     let disks = vec![(Some("n1".to_string()), 300 << 20)];
     let lab = Lab::up(&Options { disks, ..options(&base, "disk", 2) })?;
-    let (directory, link) = (lab.directory().to_path_buf(), host_link_index(&lab)?);
+    let directory = lab.directory().to_path_buf();
+    let link = host_link_index(&lab)?;
     let size = |node: &str| -> Result<u64> {
         let stats = nix::sys::statvfs::statvfs(&directory.join(node).join("state"))?;
         Ok(stats.blocks() * stats.fragment_size())

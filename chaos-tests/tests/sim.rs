@@ -80,7 +80,8 @@ impl Totals {
 
 /// Runs all replays, one per CPU at a time, until five have failed.
 fn run(replays: &[Replay]) -> Totals {
-    let (next, totals) = (AtomicUsize::new(0), Mutex::new(Totals::default()));
+    let next = AtomicUsize::new(0);
+    let totals = Mutex::new(Totals::default());
     let work = || {
         while let Some(replay) = replays.get(next.fetch_add(1, Ordering::Relaxed)) {
             let outcome = world::run(replay.seed, &replay.options);
@@ -101,11 +102,14 @@ fn run(replays: &[Replay]) -> Totals {
 
 #[test]
 fn the_cluster_converges_after_random_faults() {
-    let (started_at, seeds, options) = (Instant::now(), seeds(), options());
+    let started_at = Instant::now();
+    let seeds = seeds();
+    let options = options();
     let mut replays = if std::env::var_os("SEED").is_none() { past_failures() } else { Vec::new() };
     replays.extend(seeds.clone().map(|seed| Replay { seed, options: options.clone() }));
     let totals = run(&replays);
-    let (wall, hours) = (started_at.elapsed().as_secs_f64(), totals.simulated.as_secs_f64() / 3600.0);
+    let wall = started_at.elapsed().as_secs_f64();
+    let hours = totals.simulated.as_secs_f64() / 3600.0;
     eprintln!(
         "seeds {seeds:?}: {} runs, {} with {} operations, {} log entries, {hours:.1} simulated hours in {wall:.1} s, \
          {:.0} a minute",
@@ -128,7 +132,8 @@ fn the_cluster_converges_after_random_faults() {
 fn the_same_seed_reproduces_a_run() {
     let options = Options { fault_duration: Duration::from_secs(60), ..Options::default() };
     for seed in [1, 7, 42] {
-        let (first, second) = (world::run(seed, &options), world::run(seed, &options));
+        let first = world::run(seed, &options);
+        let second = world::run(seed, &options);
         assert_eq!((first.trace_hash, first.steps), (second.trace_hash, second.steps), "seed {seed}");
         assert_ne!(first.trace_hash, world::run(seed + 100, &options).trace_hash);
     }

@@ -68,7 +68,8 @@ impl Testbed {
             Description { capacity, os: "linux".into(), arch: "x86_64".into(), ..Description::default() };
         let number = self.state.nodes().count() + 1;
         let addr = format!("192.0.{}.{}:2377", 2 + number / 250, number % 250);
-        let (hostname, availability) = (hostname.to_owned(), Availability::Active);
+        let hostname = hostname.to_owned();
+        let availability = Availability::Active;
         let session = (hostname.clone(), addr.clone(), description.clone());
         let join = JoinRequest { secret, hostname, addr, availability, description };
         let Ok(RequestResult::Node(node)) = self.submit(&Request::Join(join)) else {
@@ -177,8 +178,10 @@ impl Testbed {
 
     pub(crate) fn report_of(&self, task: TaskId, observed: Observed) -> Report {
         let node = self.state.task(task).and_then(|task| task.node).expect("a task with a node");
-        let (message, error) = (String::new(), String::new());
-        let (health, ready) = (Health::Unchecked, None);
+        let message = String::new();
+        let error = String::new();
+        let health = Health::Unchecked;
+        let ready = None;
         Report {
             task,
             node,

@@ -341,8 +341,10 @@ impl Worker {
         {
             let assigned = self.assigned_tasks.as_ref().and_then(|assigned| assigned.get(task));
             if assigned.is_some_and(|assigned| assigned.spec.is_fenced()) && !local_task.is_fenced {
-                (local_task.pending_request, local_task.is_fenced) = (PendingRequest::Stop, true);
-                let (grace, delay) = (grace_period(assigned).min(LEASE_GRACE), Duration::ZERO);
+                local_task.pending_request = PendingRequest::Stop;
+                local_task.is_fenced = true;
+                let grace = grace_period(assigned).min(LEASE_GRACE);
+                let delay = Duration::ZERO;
                 local_task.grace_period = grace;
                 effects.push(Action::Stop { task: *task, grace, delay });
             }
@@ -415,7 +417,8 @@ fn advance_task(
         };
         match wanted_task {
             Some(task) if !task.was_started => {
-                (new.observed_state, new.pending_request) = (Observed::Preparing, PendingRequest::Prepare);
+                new.observed_state = Observed::Preparing;
+                new.pending_request = PendingRequest::Prepare;
                 new.applied_config = Some(LiveConfig::from_spec(&task.spec));
                 effects.push(Action::Report(new.build_report(id, node)));
                 effects.push(Action::Prepare(Box::new(task.clone())));
@@ -443,7 +446,8 @@ fn advance_task(
         {
             let may_run = !task.spec.is_fenced() || matches!(lease, Lease::Until(_));
             if task.desired_state == Desired::Running && may_run && !must_wait {
-                (this.observed_state, this.pending_request) = (Observed::Starting, PendingRequest::Start);
+                this.observed_state = Observed::Starting;
+                this.pending_request = PendingRequest::Start;
                 effects.push(Action::Start(id));
                 effects.push(Action::Report(this.build_report(id, node)));
             }
@@ -464,7 +468,8 @@ fn advance_task(
                 (PendingRequest::StopAfterDrain, UNROUTE_TIMEOUT)
             };
             if this.pending_request != pending && this.pending_request != PendingRequest::Stop {
-                (this.pending_request, this.grace_period) = (pending, grace_period(Some(task)));
+                this.pending_request = pending;
+                this.grace_period = grace_period(Some(task));
                 effects.push(Action::Stop { task: id, grace: this.grace_period, delay });
             }
         }
@@ -475,7 +480,8 @@ fn advance_task(
             let config_changed = this.applied_config != config;
             if config_changed || this.should_retry_update {
                 this.update_failures = if config_changed { 0 } else { this.update_failures };
-                (this.applied_config, this.should_retry_update) = (config, false);
+                this.applied_config = config;
+                this.should_retry_update = false;
                 let delay = update_retry_delay(this.update_failures);
                 effects.push(Action::UpdateInPlace { task: Box::new(task.clone()), delay });
             }
@@ -492,7 +498,8 @@ fn advance_task(
         (None, _) => {
             let grace = grace_period(assigned);
             if this.pending_request != PendingRequest::Stop || grace < this.grace_period {
-                (this.pending_request, this.grace_period) = (PendingRequest::Stop, grace);
+                this.pending_request = PendingRequest::Stop;
+                this.grace_period = grace;
                 effects.push(Action::Stop { task: id, grace, delay: Duration::ZERO });
             }
         }
@@ -661,8 +668,8 @@ impl LocalTask {
                         &format!("the {rejected} asked for: {text}"),
                     );
                 }
-                (self.update_failures, self.should_retry_update) =
-                    (self.update_failures.saturating_add(1), true);
+                self.update_failures = self.update_failures.saturating_add(1);
+                self.should_retry_update = true;
             }
             Observation::Unpreparable(error) => {
                 let observed = if stopping || unwanted { Observed::Shutdown } else { Observed::Rejected };

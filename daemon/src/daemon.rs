@@ -73,7 +73,8 @@ async fn run_components(
     if let Some(service) = &mut service
         && let Err(error) = service.delegate_cgroup(&mut config).await
     {
-        let (error, parent) = (format!("{error:#}"), &config.cgroup_parent);
+        let error = format!("{error:#}");
+        let parent = &config.cgroup_parent;
         tracing::warn!(error, "systemd delegates no cgroup: new containers run in /{parent}");
     }
     config.obsolete_key_warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
@@ -113,7 +114,8 @@ async fn run_components(
         task_sockets: Arc::new(task_sockets),
     };
     let daemon = Arc::new(Daemon::new(host_services, api::port::serve));
-    let (mut first, resuming) = (None, stop.child_token());
+    let mut first = None;
+    let resuming = stop.child_token();
     if !daemon.attempt_resume(&mut first).await {
         rswarm_base::background::spawn(daemon.clone().resume(resuming, first));
     }

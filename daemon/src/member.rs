@@ -192,8 +192,8 @@ impl Member {
         let managers = member.agent.managers_provider();
         let nodes = PeerNodes::new(node, member.dialer.clone(), Box::new(managers));
         member.host_services.images.set_peers(Some(Arc::new(nodes)));
-        let (images, registries) =
-            (member.host_services.images.clone(), member.host_services.registries.clone());
+        let images = member.host_services.images.clone();
+        let registries = member.host_services.registries.clone();
         let this = Arc::downgrade(&member);
         let replicator = ImageReplicator::new(
             images,
@@ -392,7 +392,8 @@ impl FindLeader for Member {
     }
 
     fn managers(&self) -> Vec<Channel> {
-        let (local_node, leader) = (self.node.to_string(), self.agent.leader());
+        let local_node = self.node.to_string();
+        let leader = self.agent.leader();
         let is_leader = |node: &str| leader.as_ref().is_some_and(|leader| leader.node == node);
         let mut managers = self.agent.managers();
         managers.retain(|manager| manager.node != local_node);
@@ -460,7 +461,8 @@ impl FindLeader for Member {
                 return Err(errors::Reason::NotManager.status(&format!(": run the command on a manager{named}, or promote this node from one with `rswarm node promote`")));
             };
             let log = manager.cluster().log().clone();
-            let (mut status, mut leadership) = (log.watch(), manager.watch_leadership());
+            let mut status = log.watch();
+            let mut leadership = manager.watch_leadership();
             let election_timeout = log.status().heartbeat_interval * ELECTION_WAIT_HEARTBEATS;
             let leader_wait = async {
                 loop {

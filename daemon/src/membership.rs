@@ -58,7 +58,8 @@ pub enum Membership {
 impl Daemon {
     /// Creates a daemon that is not in a cluster yet. `serve` handles calls once it becomes a member.
     pub fn new(host_services: HostServices, serve: ServeFn) -> Self {
-        let (membership, changing) = (RwLock::new(Membership::Inactive), Mutex::new(()));
+        let membership = RwLock::new(Membership::Inactive);
+        let changing = Mutex::new(());
         Self {
             connector: host_services.task_sockets.connector().clone(),
             host_services,

@@ -89,7 +89,8 @@ impl TranslatedBody {
     /// complete message is buffered.
     fn next_message(&mut self) -> Result<Option<Bytes>, Status> {
         let Some(mut prefix) = self.buffer.get(..PREFIX_BYTES) else { return Ok(None) };
-        let (compression, length) = (prefix.get_u8(), prefix.get_u32() as usize);
+        let compression = prefix.get_u8();
+        let length = prefix.get_u32() as usize;
         if compression != 0 || self.direction == Direction::Request && length > REQUEST_BYTES_MAX {
             return Err(Status::invalid_argument("the gRPC message is compressed or too large"));
         }

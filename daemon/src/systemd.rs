@@ -73,7 +73,8 @@ impl SystemdService {
         let launcher = rswarm_system::selinux::launcher(&program);
         let unit = own_cgroup().and_then(|path| Some(path.rsplit_once('/')?.1.to_owned()));
         let absolute = |path: &Path| std::path::absolute(path).map(|path| quote(&path.to_string_lossy()));
-        let (state_dir, run_dir) = (absolute(&config.state_dir)?, absolute(&config.run_dir)?);
+        let state_dir = absolute(&config.state_dir)?;
+        let run_dir = absolute(&config.run_dir)?;
         let properties = [
             "Description=rswarm containers".to_owned(),
             "Type=notify".into(),

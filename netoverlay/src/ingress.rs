@@ -247,7 +247,8 @@ impl Ingress {
             }
             Protocol::Udp => {
                 let socket = UdpSocket::from_std(socket.into())?;
-                let (udp_socket, port) = (Arc::new(PortSocket::new(socket)?), published.binding());
+                let udp_socket = Arc::new(PortSocket::new(socket)?);
+                let port = published.binding();
                 serving.spawn(async move {
                     supervisor::supervise("published port", || {
                         self.accept_datagrams(&udp_socket, port, stop.clone())

@@ -172,7 +172,8 @@ impl Network {
             }
             opened => opened?,
         };
-        let (nft, conntrack) = (Nft::open(&netns)?, Conntrack::open(&netns)?);
+        let nft = Nft::open(&netns)?;
+        let conntrack = Conntrack::open(&netns)?;
         let (last_swept, sockets) = Default::default();
         let network =
             Self { spec, netns, links, nft, conntrack, last_swept, has_tun: !queues.is_empty(), sockets };
@@ -270,8 +271,8 @@ impl Network {
     /// Attaches a container, or repairs its attachment. Attachments of other names are left alone. Packets
     /// that the container sends from another address are dropped.
     pub async fn attach(&self, sandbox: &Sandbox, attachment: &Attachment) -> Result<()> {
-        let (network_link, sandbox_link) =
-            (network_side_link(sandbox.id(), &attachment.link), attachment.link.as_str());
+        let network_link = network_side_link(sandbox.id(), &attachment.link);
+        let sandbox_link = attachment.link.as_str();
         let sandbox_links = sandbox.links();
         let created =
             self.links.ensure_veth(&network_link, self.spec.mtu, sandbox_link, sandbox_links).await?;
@@ -507,7 +508,8 @@ fn delete_conntrack_entries_to(netns: &Netns, destination: Ipv4Addr) -> Result<u
 
 /// Returns a closure that wraps an I/O error with the failed `action` and its `netns`.
 fn error_context(action: impl Into<String>, netns: &Netns) -> impl FnOnce(io::Error) -> Error {
-    let (action, location) = (action.into(), netns.to_string());
+    let action = action.into();
+    let location = netns.to_string();
     move |source| Error::new(action, location, source)
 }
 

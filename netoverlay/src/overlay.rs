@@ -238,7 +238,9 @@ impl Overlay {
         let host = Netns::current().map_err(|error| StartError::Thread(io::Error::other(error)))?;
         let node = config.mesh.node.clone();
         let (mesh, peer_events, accept) = Mesh::start(config.mesh)?;
-        let (stop, tracker, serving) = (CancellationToken::new(), TaskTracker::new(), TaskTracker::new());
+        let stop = CancellationToken::new();
+        let tracker = TaskTracker::new();
+        let serving = TaskTracker::new();
         let closing = stop.child_token();
         let handover = Arc::new(Handover::new(config.sockets, closing.clone()));
         let (view, view_receiver) = watch::channel(View::default());
@@ -275,7 +277,8 @@ impl Overlay {
         };
         let (calls, call_receiver) = mpsc::channel(CALL_QUEUE_CAPACITY);
         let listen = mesh.listen();
-        let (mesh_handle, node_id) = (mesh.clone(), node.clone());
+        let mesh_handle = mesh.clone();
+        let node_id = node.clone();
         let (host_state, host_receiver) = watch::channel(HostState::default());
         let host_rules = config.uplink.then(|| HostWatch::start(&host, &host_state, &tracker, &stop));
         let (reported_problems, network_problems) = watch::channel(BTreeMap::new());
@@ -311,7 +314,8 @@ impl Overlay {
             flushed: arrived_receiver,
         };
         tracker.spawn(reconciler.run(call_receiver, inbox));
-        let (unclaimed, closed) = (handover.clone(), closing.clone());
+        let unclaimed = handover.clone();
+        let closed = closing.clone();
         tracker.spawn(async move {
             if tokio::time::timeout(CLAIM_TIMEOUT, closed.cancelled()).await.is_err() {
                 drop(unclaimed.take_all());

@@ -146,7 +146,9 @@ impl DnsServer {
                     match self.forward_queue.try_enqueue() {
                         None => names::servfail_response(query),
                         Some(entry) => {
-                            let (serving, socket, query) = (self.clone(), socket.clone(), query.to_vec());
+                            let serving = self.clone();
+                            let socket = socket.clone();
+                            let query = query.to_vec();
                             self.resolver.tracker.spawn(async move {
                                 tokio::select! {
                                     () = serving.stop.cancelled() => {}

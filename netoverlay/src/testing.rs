@@ -47,7 +47,8 @@ impl TestCa {
         let private = || PrivateKeyDer::Pkcs8(key.serialize_der().into());
         let mut roots = RootCertStore::empty();
         roots.add(self.issuer.der().clone()).unwrap();
-        let (roots, provider) = (Arc::new(roots), Arc::new(provider));
+        let roots = Arc::new(roots);
+        let provider = Arc::new(provider);
         let clients =
             WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone()).build().unwrap();
         let server = rustls::ServerConfig::builder_with_provider(provider.clone())

@@ -60,7 +60,8 @@ pub fn run_in_foreground(flags: Flags, socket: PathBuf) -> ExitCode {
             .build()
             .context("cannot start the threads of the HTTP APIs")?;
         let result = runtime.block_on(async {
-            let (docker, daemon) = (config.run_dir.join("docker.sock"), config.socket.clone());
+            let docker = config.run_dir.join("docker.sock");
+            let daemon = config.socket.clone();
             let metrics = serve_metrics(config.metrics_addr, daemon.clone());
             let (report, export_problems) = watch::channel(BTreeSet::new());
             let exported = export_telemetry(otlp, daemon.clone(), report);
@@ -130,7 +131,8 @@ async fn serve_docker_api_tls(port: Option<TlsPort>, daemon: PathBuf) {
 async fn serve_http_apis_to_users(mut connections: mpsc::Receiver<DockerConnection>) {
     let clients = RemoteClients::default();
     while let Some(DockerConnection { stream, access }) = connections.recv().await {
-        let (clients, daemon) = (clients.clone(), Arc::new(DaemonAuthenticator(access)));
+        let clients = clients.clone();
+        let daemon = Arc::new(DaemonAuthenticator(access));
         tokio::spawn(async move {
             match rswarm_kube_api::detect_client(stream).await {
                 Ok((true, stream)) => rswarm_kube_api::serve(stream, daemon).await,

@@ -343,7 +343,8 @@ fn only_the_named_settings_of_the_cluster_are_changed() {
     let fake = Fake::start();
     let output = transcript(&fake, &["update", "--placement", "binpack", "--task-history-limit", "3"]);
     assert!(output.starts_with("Cluster updated.\n"), "{output}");
-    let (placement, task_history_limit) = (Some(pb::PlacementStrategy::BinPack.into()), Some(3));
+    let placement = Some(pb::PlacementStrategy::BinPack.into());
+    let task_history_limit = Some(3);
     let wanted = pb::UpdateClusterRequest { placement, task_history_limit, ..Default::default() };
     assert_eq!(fake.take_cluster_update(), Some(wanted));
     assert!(transcript(&fake, &["update"]).contains("nothing to change"));

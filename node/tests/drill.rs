@@ -20,7 +20,8 @@ fn run_drills(names: &[&str]) -> Result<Option<Vec<Value>>> {
     let base = Path::new(env!("CARGO_TARGET_TMPDIR")).join("drills");
     Lab::down(&base, "drill").context("cannot remove the lab of an earlier run")?;
     let reports = tempfile::tempdir()?;
-    let (json, html) = (reports.path().join("report.json"), reports.path().join("report.html"));
+    let json = reports.path().join("report.json");
+    let html = reports.path().join("report.html");
     let result = Command::new(env!("CARGO_BIN_EXE_rswarm"))
         .args(["drill", "run", "--seed", "1", "--report"])
         .arg(&json)
@@ -85,8 +86,8 @@ fn killing_leaders_loses_no_acknowledged_write() -> Result<()> {
         .args(["bench", "leader-kill", "--trials", "2", "--name", "kills", "--json"])
         .env("RSWARM_LAB_DIR", &base)
         .output()?;
-    let (printed, output) =
-        (String::from_utf8_lossy(&result.stdout), String::from_utf8_lossy(&result.stderr));
+    let printed = String::from_utf8_lossy(&result.stdout);
+    let output = String::from_utf8_lossy(&result.stderr);
     ensure!(result.status.success(), "the benchmark could not run:\n{output}");
     let figures: Vec<Value> = printed.lines().map(serde_json::from_str).collect::<Result<_, _>>()?;
     let value = |goal: &str| figures.iter().find(|figure| figure["goal"] == goal)?["value"].as_f64();

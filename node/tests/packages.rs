@@ -19,7 +19,8 @@ const COMMIT: &str = env!("RSWARM_BUILD_COMMIT");
 #[test]
 fn a_release_installs_into_an_empty_root_with_its_notices_and_sbom() {
     let scratch = tempfile::tempdir().unwrap();
-    let (directory, binary) = (scratch.path().join("release"), Path::new(env!("CARGO_BIN_EXE_rswarm")));
+    let directory = scratch.path().join("release");
+    let binary = Path::new(env!("CARGO_BIN_EXE_rswarm"));
     let toolchain = Toolchain::detect(Target::host().unwrap()).unwrap();
     let release = rswarm_packages::build_release(binary, &toolchain, &directory).unwrap();
     let verified =

@@ -104,8 +104,8 @@ impl Lab {
     fn cluster(&self, managers: u8) -> Vec<Node<'_>> {
         let mut nodes: Vec<Node<'_>> = Vec::new();
         for number in 1..=managers {
-            let (mut node, address) =
-                (self.sandbox.machine(&format!("n{number}")), format!("127.0.0.{number}"));
+            let mut node = self.sandbox.machine(&format!("n{number}"));
+            let address = format!("127.0.0.{number}");
             node.start_with(|command| command.env("SSL_CERT_FILE", self.sandbox.path("api.pem")));
             match nodes.first() {
                 None => node.init(&address).success(),
@@ -153,7 +153,8 @@ fn serve(node: &Node<'_>, host: &str) {
 #[test]
 fn another_ca_reissues_certificates_and_the_former_ones_are_served_until_then() {
     let Some(lab) = Lab::new() else { return };
-    let (staging, node) = (lab.pebble(14_000, false, 0), lab.cluster(1).remove(0));
+    let staging = lab.pebble(14_000, false, 0);
+    let node = lab.cluster(1).remove(0);
     enable(&node, &staging, &[]);
     serve(&node, "a.test");
     node.until("the first CA issues", |_| lab.served(&staging, "a.test").is_some());
@@ -178,7 +179,8 @@ fn another_ca_reissues_certificates_and_the_former_ones_are_served_until_then() 
 #[test]
 fn a_ca_that_has_lost_its_accounts_gets_a_new_one() {
     let Some(lab) = Lab::new() else { return };
-    let (former, node) = (lab.pebble(14_000, false, 0), lab.cluster(1).remove(0));
+    let former = lab.pebble(14_000, false, 0);
+    let node = lab.cluster(1).remove(0);
     enable(&node, &former, &[]);
     serve(&node, "a.test");
     node.until("the CA issues", |_| lab.served(&former, "a.test").is_some());
@@ -195,7 +197,8 @@ fn a_failed_order_is_explained_and_retried_on_request() {
     let Some(mut lab) = Lab::new() else { return };
     lab.resolve_to("");
     let dns = lab.dns.take();
-    let (ca, node) = (lab.pebble(14_000, false, 0), lab.cluster(1).remove(0));
+    let ca = lab.pebble(14_000, false, 0);
+    let node = lab.cluster(1).remove(0);
     enable(&node, &ca, &[]);
     serve(&node, "a.test");
     node.until("the failure is listed", |node| {
@@ -220,7 +223,8 @@ fn a_failed_order_is_explained_and_retried_on_request() {
 #[test]
 fn orders_survive_the_loss_of_the_leader_without_a_backoff_or_a_second_account() {
     let Some(lab) = Lab::new() else { return };
-    let (ca, mut nodes) = (lab.pebble(14_000, false, 4), lab.cluster(3));
+    let ca = lab.pebble(14_000, false, 4);
+    let mut nodes = lab.cluster(3);
     enable(&nodes[0], &ca, &[]);
     let hosts = ["a.test", "b.test", "c.test"];
     let routes = hosts.map(|host| format!("--http={host}"));

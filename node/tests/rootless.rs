@@ -81,7 +81,8 @@ impl User {
 
     fn ok(&self, args: &[&str]) -> Result<String> {
         let output = self.run(args)?;
-        let (stdout, stderr) = (text(&output.stdout), text(&output.stderr));
+        let stdout = text(&output.stdout);
+        let stderr = text(&output.stderr);
         ensure!(output.status.success(), "{args:?} exited with {}: {stdout}\n{stderr}", output.status);
         Ok(stdout)
     }
@@ -249,7 +250,8 @@ fn without_user_namespaces_the_error_suggests_a_fix() -> Result<()> {
     }
     let user = User::new()?;
     // The command runs in a user namespace in which no others can be created, and in which it is not root.
-    let (uid, gid) = (geteuid(), nix::unistd::getegid());
+    let uid = geteuid();
+    let gid = nix::unistd::getegid();
     let confined = move || {
         unshare(CloneFlags::CLONE_NEWUSER)?;
         fs::write("/proc/self/setgroups", "deny")?;

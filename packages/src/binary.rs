@@ -90,7 +90,9 @@ fn check_elf(bytes: &[u8], target: Target) -> Result<()> {
     if number(18, 2)? != target.elf_machine() {
         bail!("the binary is not built for {}; check --target", target.name());
     }
-    let (table, entry_size, entries) = (number(32, 8)?, number(54, 2)?, number(56, 2)?);
+    let table = number(32, 8)?;
+    let entry_size = number(54, 2)?;
+    let entries = number(56, 2)?;
     for index in 0..entries {
         if number(table.saturating_add(index * entry_size), 4)? == PT_INTERP {
             bail!("the binary is dynamically linked; build it inside the checkout, without RUSTFLAGS");

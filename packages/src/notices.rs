@@ -22,7 +22,8 @@ const LICENSE_NAMES: [&str; 6] = ["license", "licence", "unlicense", "copying", 
 
 /// The text of `THIRD-PARTY-NOTICES`.
 pub(crate) fn render(crates: &[Crate], toolchain: &Toolchain) -> Result<String> {
-    let (rust, glibc) = (&toolchain.rust_version, toolchain.glibc_version());
+    let rust = &toolchain.rust_version;
+    let glibc = toolchain.glibc_version();
     let mut out = String::from(
         "rswarm is licensed under the Apache License 2.0; see the file `copyright`.\n\
          Its binary is statically linked with the following third-party software.\n",

@@ -21,7 +21,8 @@ pub(crate) fn render(commit: &str, sha256: &str, crates: &[Crate], toolchain: &T
     glibc["cpe"] = format!("cpe:2.3:a:gnu:glibc:{glibc_version}:*:*:*:*:*:*:*").into();
     let runtime = [glibc, component("rust-std", &toolchain.rust_version, "MIT OR Apache-2.0")];
 
-    let (mut components, mut dependencies) = (runtime.to_vec(), Vec::new());
+    let mut components = runtime.to_vec();
+    let mut dependencies = Vec::new();
     for package in crates {
         let mut depends_on: Vec<Value> =
             package.depends_on.iter().map(|(name, version)| bom_ref(name, version).into()).collect();

@@ -22,7 +22,11 @@ const PT_INTERP: u8 = 3;
 fn elf(machine: u8, segment: u8) -> Vec<u8> {
     let mut bytes = b"\x7fELF\x02\x01".to_vec();
     bytes.resize(120, 0);
-    (bytes[18], bytes[32], bytes[54], bytes[56], bytes[64]) = (machine, 64, 56, 1, segment);
+    bytes[18] = machine;
+    bytes[32] = 64;
+    bytes[54] = 56;
+    bytes[56] = 1;
+    bytes[64] = segment;
     bytes
 }
 

@@ -202,7 +202,8 @@ mod tests {
 
     #[test]
     fn a_stack_with_schedules_is_not_sent_to_a_daemon_that_would_drop_them() {
-        let (mut cron, mut backup) = (pb::DeclaredSet::default(), pb::DeclaredSet::default());
+        let mut cron = pb::DeclaredSet::default();
+        let mut backup = pb::DeclaredSet::default();
         cron.cron_jobs.insert("report".into(), Default::default());
         backup.backups.insert("data".into(), Default::default());
         for set in [cron, backup] {

@@ -66,7 +66,8 @@ proptest! {
     ) {
         let first = tasks[0].clone();
         for task in &mut tasks {
-            (task.service, task.spec_version) = (first.service, first.spec_version);
+            task.service = first.service;
+            task.spec_version = first.spec_version;
             if shares {
                 task.spec = first.spec.clone();
             }
@@ -86,7 +87,8 @@ proptest! {
             Service::try_from(wire).expect("it is valid")
         };
         prop_assert_eq!(&brief(&service, usize::MAX, false), &service);
-        let (last, without_tasks) = (brief(&service, 1, false), brief(&service, 1, true));
+        let last = brief(&service, 1, false);
+        let without_tasks = brief(&service, 1, true);
         service.previous.drain(..service.previous.len().saturating_sub(1));
         if let Some(autoscale) = &mut service.autoscale {
             autoscale.decisions.drain(..autoscale.decisions.len().saturating_sub(1));

@@ -160,7 +160,8 @@ impl Log {
         };
         let (publisher, status) = watch::channel(first);
         let publisher = Arc::new(publisher);
-        let (metrics, server_metrics) = (raft.metrics(), raft.server_metrics());
+        let metrics = raft.metrics();
+        let server_metrics = raft.server_metrics();
         let publishing = status::publish(
             metrics,
             server_metrics,
@@ -389,7 +390,8 @@ async fn step_down_on_bad_disk(core: Arc<Core>) {
         let has_stepped_down = |status: &Status| !status.is_leader() || status.term != term;
         let interval = 2 * core.config.heartbeat_interval;
         while timeout(interval, status.wait_for(has_stepped_down)).await.map(drop).is_err() {
-            let (mine, peer_disks) = (core.disk_status(), core.disks_of_voters());
+            let mine = core.disk_status();
+            let peer_disks = core.disks_of_voters();
             let Some(to) = disk::choose_successor(mine, &peer_disks, since.elapsed()) else { continue };
             tracing::warn!(%to, ?mine, "transferring leadership because the disk is full or slow");
             if let Err(error) = core.transfer_leadership(Some(to)).await {

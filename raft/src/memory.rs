@@ -162,7 +162,9 @@ impl Transport for MemoryTransport {
         Box::pin(async move {
             let peer = self.network.connect(self.me, to)?;
             let mut responses = peer.handle_append(self.network.until_cut(frames, self.me, to.id));
-            let (network, local_id, to) = (self.network.clone(), self.me, to.id);
+            let network = self.network.clone();
+            let local_id = self.me;
+            let to = to.id;
             let (out, result) = mpsc::channel(64);
             tokio::spawn(async move {
                 loop {

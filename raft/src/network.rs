@@ -151,7 +151,9 @@ impl NetStreamAppend<Types> for Client {
             }
             let outstanding = Arc::new(AtomicU64::new(0));
             let frames = {
-                let (context, to, outstanding) = (self.context.clone(), self.to.id, outstanding.clone());
+                let context = self.context.clone();
+                let to = self.to.id;
+                let outstanding = outstanding.clone();
                 let known_match = self.match_probe.known_match;
                 input.map(move |request| {
                     outstanding.fetch_add(1, Ordering::Relaxed);
@@ -166,7 +168,9 @@ impl NetStreamAppend<Types> for Client {
                 })?
                 .map_err(rpc_error)?;
             let state = Some((responses, outstanding));
-            let (context, from, matched) = (&*self.context, &self.to, &self.match_probe.matched);
+            let context = &*self.context;
+            let from = &self.to;
+            let matched = &self.match_probe.matched;
             let results = futures_util::stream::unfold(state, move |state| async move {
                 let (mut responses, outstanding) = state?;
                 let response = next_response(&mut responses, &outstanding, max_wait, from).await?;
@@ -325,7 +329,9 @@ impl Client {
     ) -> (Frames, Arc<AtomicBool>) {
         let failed = Arc::new(AtomicBool::new(false));
         let (frames, out) = mpsc::channel(2);
-        let (context, to, unread) = (self.context.clone(), self.to.id, failed.clone());
+        let context = self.context.clone();
+        let to = self.to.id;
+        let unread = failed.clone();
         let read = move |send: &dyn Fn(Bytes) -> bool| {
             let send = |body| send(context.encode(to, body));
             if let Err(error) = read_snapshot(&context.snapshots, &file, vote, send) {
@@ -412,7 +418,8 @@ async fn with_progress_timeout<T>(
         }
         let now = progress.load(Ordering::Relaxed);
         if now != before {
-            (before, since) = (now, Instant::now());
+            before = now;
+            since = Instant::now();
         } else if since.elapsed() > max_wait {
             return Err(Unreachable(format!("a snapshot made no progress for {max_wait:?}")));
         }

@@ -45,9 +45,13 @@ impl Log {
         let rejection: Arc<Mutex<Option<String>>> = Arc::default();
 
         let requests = {
-            let (core, from, rejection) = (core.clone(), from.clone(), rejection.clone());
+            let core = core.clone();
+            let from = from.clone();
+            let rejection = rejection.clone();
             frames.scan((), move |(), frame| {
-                let (core, from, rejection) = (core.clone(), from.clone(), rejection.clone());
+                let core = core.clone();
+                let from = from.clone();
+                let rejection = rejection.clone();
                 async move {
                     let request = core.admit_streamed_append(frame, &from).await.map_err(|reason| {
                         rejection.lock().expect("nothing panics while it holds this lock").replace(reason);
@@ -58,7 +62,8 @@ impl Log {
         };
         let results = core.raft.stream_append(requests);
         let responses = {
-            let (core, from) = (core.clone(), from.clone());
+            let core = core.clone();
+            let from = from.clone();
             results.map(move |result| {
                 let body = match result {
                     Ok(result) => {
@@ -232,7 +237,8 @@ impl Core {
         let snapshots = self.context.snapshots.clone();
         let created = meta.clone();
         let mut writer = blocking(move || snapshots.create(created)).await.map_err(local)?;
-        let (mut bytes, mut sum) = (0, 0);
+        let mut bytes = 0;
+        let mut sum = 0;
         loop {
             let (sender, body) = self.decode_frame(frames.next().await.ok_or(broken)?)?;
             if sender != *from {

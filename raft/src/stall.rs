@@ -21,7 +21,8 @@ impl StallDetector {
     /// Records the log's current indexes, and returns whether it has stalled.
     pub(crate) fn is_stalled(&mut self, applied: u64, committed: u64, is_busy: bool, now: Instant) -> bool {
         if applied != self.applied || committed <= applied {
-            (self.applied, self.progress_at) = (applied, now);
+            self.applied = applied;
+            self.progress_at = now;
         }
         if is_busy {
             self.busy_at = now;

@@ -569,7 +569,8 @@ mod tests {
     #[test]
     fn a_message_from_another_epoch_is_rejected_and_a_later_epoch_supersedes_ours() {
         let identity = |epoch| ClusterIdentity { cluster: ClusterTag(1), epoch };
-        let (first, second) = (ClusterEpoch::FIRST, ClusterEpoch::FIRST.next(7));
+        let first = ClusterEpoch::FIRST;
+        let second = ClusterEpoch::FIRST.next(7);
         let sealed = |of| encode_envelope(identity(of), sender(2), RaftId(3), Body::ReadIndex(Empty {}));
         let receive = |of, by| open(identity(by), RaftId(3), sealed(of)).map_err(|unfit| unfit.newer_epoch);
         assert!(receive(second, second).is_ok());

@@ -11,7 +11,8 @@ impl WrappingKey {
     /// Encrypts `plaintext`, and returns the nonce, ciphertext and tag concatenated. `purpose` is authenticated as
     /// associated data.
     pub fn wrap(&self, purpose: &str, plaintext: &[u8]) -> Vec<u8> {
-        let (mut nonce, mut body) = ([0; NONCE_LEN], plaintext.to_vec());
+        let mut nonce = [0; NONCE_LEN];
+        let mut body = plaintext.to_vec();
         SystemRandom::new().fill(&mut nonce).expect("the kernel's random source does not fail once seeded");
         self.cipher()
             .seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::from(purpose), &mut body)
@@ -22,7 +23,8 @@ impl WrappingKey {
     /// Reverses [`Self::wrap`]; `None` if the key or the purpose differs, or the bytes were changed.
     pub fn decrypt(&self, purpose: &str, wrapped: &[u8]) -> Option<Vec<u8>> {
         let (nonce, body) = wrapped.split_first_chunk()?;
-        let (nonce, mut body) = (Nonce::assume_unique_for_key(*nonce), body.to_vec());
+        let nonce = Nonce::assume_unique_for_key(*nonce);
+        let mut body = body.to_vec();
         Some(self.cipher().open_in_place(nonce, Aad::from(purpose), &mut body).ok()?.to_vec())
     }
 

@@ -51,7 +51,8 @@ pub async fn run(testbed: &Testbed, seconds: u64, trials: usize, grants: u16) ->
     let mut docker = Docker::connect(testbed, &node).await?;
     // Services that have not changed since an earlier list are not translated again.
     let first: Samples = [docker.time_list("/v1.52/services", SERVICES).await?].into_iter().collect();
-    let (mut services, mut tasks) = (Samples::default(), Samples::default());
+    let mut services = Samples::default();
+    let mut tasks = Samples::default();
     for _ in 0..trials {
         services.push(docker.time_list("/v1.52/services", SERVICES).await?);
         tasks.push(docker.time_list("/v1.52/tasks", SERVICES * REPLICAS).await?);
@@ -175,7 +176,8 @@ async fn measure_listener_cpu(testbed: &Testbed, node: &str, seconds: u64) -> Re
 /// The daemon's CPU usage at one cluster event per second, in percent of one CPU.
 async fn daemon_cpu_percent(testbed: &Testbed, node: &str, seconds: u64) -> Result<f64> {
     let mut client = testbed.client(node).await?;
-    let (started_at, before) = (Instant::now(), usage(testbed.daemon_pid(node)?)?.ticks);
+    let started_at = Instant::now();
+    let before = usage(testbed.daemon_pid(node)?)?.ticks;
     let mut tick = tokio::time::interval(EVENT_INTERVAL);
     for _ in 0..seconds {
         tick.tick().await;

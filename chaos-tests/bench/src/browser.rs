@@ -79,7 +79,8 @@ impl Browser {
         command.env("HOME", profile).stdin(Stdio::piped()).stdout(Stdio::piped());
         command.stderr(File::create(&log).with_context(error_context)?).process_group(0);
         let mut process = command.spawn().context("cannot run a shell")?;
-        let (commands, output) = (process.stdin.take(), process.stdout.take());
+        let commands = process.stdin.take();
+        let output = process.stdout.take();
         let (sender, responses) = channel();
         let output = output.context("the child process has no stdout pipe")?;
         std::thread::spawn(move || forward_responses(output, &sender));

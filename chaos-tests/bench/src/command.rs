@@ -71,7 +71,8 @@ impl Command {
             repository: RepositorySize { files: self.files, file_bytes: self.file_bytes },
         };
         // Read before the benchmark, so that the load is not the benchmark's own.
-        let (commit, machine) = (drill::commit(), drill::machine());
+        let commit = drill::commit();
+        let machine = drill::machine();
         let mut figures = Vec::new();
         let result = crate::run(&options, &mut figures);
         if self.json {

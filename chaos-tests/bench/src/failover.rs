@@ -99,10 +99,12 @@ impl Totals {
 
 /// Takes the leader down in each of these ways, `trials` times each.
 pub async fn run(testbed: &Testbed, failures: &[Failure], trials: usize) -> Result<Vec<Figure>> {
-    let (mut figures, mut totals) = (Vec::new(), Totals::default());
+    let mut figures = Vec::new();
+    let mut totals = Totals::default();
     for failure in failures {
         let message = failure.description();
-        let (mut gaps, mut rejected) = (Samples::default(), Samples::default());
+        let mut gaps = Samples::default();
+        let mut rejected = Samples::default();
         for number in 1..=trials {
             let prefix = format!("{LABEL_PREFIX}{failure:?}-{number}-").to_lowercase();
             let trial = trial(testbed, *failure, &prefix)

@@ -54,7 +54,8 @@ pub async fn run(testbed: &Testbed, seconds: u64) -> Result<Vec<Figure>> {
     let collect_samples = |nodes: &[String], value: &dyn Fn(&Usage, &Usage) -> f64| -> Samples {
         nodes.iter().map(|name| value(&before[name], &after[name])).collect()
     };
-    let (managers, worker) = (testbed.managers(), [testbed.worker().to_owned()]);
+    let managers = testbed.managers();
+    let worker = [testbed.worker().to_owned()];
     let followers: Vec<String> = testbed.managers().iter().filter(|name| **name != leader).cloned().collect();
     let rss = |_: &Usage, after: &Usage| after.rss_bytes as f64 / 1e6;
     let private = |_: &Usage, after: &Usage| after.private_bytes as f64 / 1e6;

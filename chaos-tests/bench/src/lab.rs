@@ -16,8 +16,9 @@ const MANAGERS: u8 = 3;
 pub fn run(name: &str, trials: usize, interrupted: &AtomicBool) -> Result<Vec<Figure>> {
     let program = std::env::current_exe().context("cannot find the current executable")?;
     let options = Options { name: name.into(), nodes: NODES, managers: MANAGERS, ..Options::new(program) };
-    let (mut up_times, mut down, mut leftovers) =
-        (Samples::default(), Samples::default(), Samples::default());
+    let mut up_times = Samples::default();
+    let mut down = Samples::default();
+    let mut leftovers = Samples::default();
     for number in 1..=trials {
         let started_at = Instant::now();
         let lab = Lab::up_with(&options, &mut |_, _| (), interrupted)?;

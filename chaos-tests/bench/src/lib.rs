@@ -173,19 +173,22 @@ async fn measure(options: &Options, figures: &mut Vec<Figure>, interrupted: Arc<
         Kind::Raft | Kind::Join | Kind::Restart | Kind::Elections | Kind::Schedule => {}
         Kind::Exec => {
             machine::facts(&std::env::temp_dir())?.iter().for_each(|fact| log_progress(fact));
-            let (trials, interrupted) = (options.trials.unwrap_or(40), interrupted.clone());
+            let trials = options.trials.unwrap_or(40);
+            let interrupted = interrupted.clone();
             let measured = tokio::task::spawn_blocking(move || exec::run(trials, interrupted)).await;
             figures.extend(measured.context("the benchmark panicked")?.context("exec")?);
         }
         Kind::Lab => {
-            let (name, trials, interrupted) =
-                (options.name.clone(), options.trials.unwrap_or(5), interrupted.clone());
+            let name = options.name.clone();
+            let trials = options.trials.unwrap_or(5);
+            let interrupted = interrupted.clone();
             let measured = tokio::task::spawn_blocking(move || lab::run(&name, trials, &interrupted)).await;
             figures.extend(measured.context("the benchmark panicked")?.context("lab")?);
         }
         Kind::Gateway => {
             machine::facts(&std::env::temp_dir())?.iter().for_each(|fact| log_progress(fact));
-            let (trials, halted) = (options.trials.unwrap_or(3), interrupted.clone());
+            let trials = options.trials.unwrap_or(3);
+            let halted = interrupted.clone();
             let measured = tokio::task::spawn_blocking(move || gateway::run(trials, halted)).await;
             figures.extend(measured.context("the benchmark panicked")?.context("gateway")?);
             if let Err(reason) = rswarm_chaos::lab::require_root() {

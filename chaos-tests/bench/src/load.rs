@@ -73,7 +73,8 @@ impl RequestStream {
     pub fn reads(clients: Vec<Client>, prefix: String, history: Arc<History>) -> Self {
         Self::every(READ_INTERVAL, move |number| {
             let mut client = clients[number % clients.len()].clone();
-            let (prefix, history) = (prefix.clone(), history.clone());
+            let prefix = prefix.clone();
+            let history = history.clone();
             async move {
                 let started_at = Instant::now();
                 match tokio::time::timeout(RPC_TIMEOUT, client.control.list_nodes(pb::ListNodesRequest {}))
@@ -110,7 +111,8 @@ impl RequestStream {
     ) -> Self {
         let records = Arc::new(Mutex::new(Vec::new()));
         let errors = Arc::new(Mutex::new(BTreeMap::new()));
-        let (shared_records, shared_errors) = (records.clone(), errors.clone());
+        let shared_records = records.clone();
+        let shared_errors = errors.clone();
         let task = tokio::spawn(async move {
             let mut in_flight = tokio::task::JoinSet::new();
             let mut tick = tokio::time::interval(interval);
@@ -119,8 +121,9 @@ impl RequestStream {
             tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Burst);
             for number in 0.. {
                 tick.tick().await;
-                let (shared_records, shared_errors, response) =
-                    (shared_records.clone(), shared_errors.clone(), request(number));
+                let shared_records = shared_records.clone();
+                let shared_errors = shared_errors.clone();
+                let response = request(number);
                 in_flight.spawn(async move {
                     let sent = Instant::now();
                     let response = response.await;

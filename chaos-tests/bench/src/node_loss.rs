@@ -32,8 +32,11 @@ pub async fn run(testbed: &Testbed, trials: usize) -> Result<Vec<Figure>> {
     testbed.create(&leader, &spec).await?;
     testbed.wait_for_replicas(&leader, SERVICE, REPLICAS).await?;
 
-    let (mut workers, mut leaders) = (Samples::default(), Samples::default());
-    let (mut sent, mut failed, mut slow) = (0, Samples::default(), Samples::default());
+    let mut workers = Samples::default();
+    let mut leaders = Samples::default();
+    let mut sent = 0;
+    let mut failed = Samples::default();
+    let mut slow = Samples::default();
     let leader_trials = trials.div_ceil(2);
     for number in 1..=trials + leader_trials {
         let is_leader_trial = number > trials;
@@ -106,7 +109,8 @@ async fn trial(testbed: &Testbed, victim: &str) -> Result<Trial> {
     let mut replaced = tokio::task::JoinSet::new();
     let failed_at = Instant::now();
     for mut client in clients {
-        let (request, lost) = (request.clone(), lost.clone());
+        let request = request.clone();
+        let lost = lost.clone();
         replaced.spawn(async move {
             loop {
                 if let Ok(Ok(list)) = tokio::time::timeout(CALL_TIMEOUT, client.tasks(request.clone())).await

@@ -44,7 +44,8 @@ pub async fn run(testbed: &Testbed, trials: usize) -> Result<Vec<Figure>> {
     let mut docker = Docker::connect(testbed, &node).await?;
     let [mut durations, mut sizes, mut scrapes, mut entries] = [(); 4].map(|()| Samples::default());
     for _ in 0..trials {
-        let (before, requested_at) = (CpuSnapshot::now(testbed, &node)?, Instant::now());
+        let before = CpuSnapshot::now(testbed, &node)?;
+        let requested_at = Instant::now();
         let text =
             docker.get("/metrics").await?.collect().await.context("cannot read the metrics")?.to_bytes();
         durations.push(requested_at.elapsed().as_secs_f64() * 1e3);
@@ -134,7 +135,8 @@ impl CpuSnapshot {
 
 /// The CPU time of a process, with higher resolution than the ticks in `/proc`.
 fn cpu_time(pid: i32) -> Result<Duration> {
-    let (mut clock, mut time) = (0, libc::timespec { tv_sec: 0, tv_nsec: 0 });
+    let mut clock = 0;
+    let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
     // SAFETY: each call only writes the variable that it is given.
     let is_read = unsafe {
         libc::clock_getcpuclockid(pid, &raw mut clock) == 0 && libc::clock_gettime(clock, &raw mut time) == 0

@@ -114,7 +114,9 @@ fn dialer(node: &str) -> Result<Arc<Dialer>> {
 /// Writes the files of a stopped manager: a snapshot of `state`, and reports of its tasks in the log.
 async fn prepare(location: &LogLocation, member: &Member, state: &State, dialer: &Arc<Dialer>) -> Result<()> {
     log_identity::claim_directory(&location.state_dir, location.member_id)?;
-    let (config, local_member, initial) = (location.config(), member.clone(), state.clone());
+    let config = location.config();
+    let local_member = member.clone();
+    let initial = state.clone();
     let begin =
         move || create_from_backup(&config, &local_member, initial.applied_index(), freeze_state(initial));
     tokio::task::spawn_blocking(begin).await.context("cannot initialize the log")??;

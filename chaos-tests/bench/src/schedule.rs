@@ -44,7 +44,8 @@ pub fn run(trials: usize) -> Result<Vec<Figure>> {
     }
     let state = converged_cluster()?;
     let heartbeats = Heartbeats::new(NOW);
-    let (mut first, mut next) = (Samples::default(), Samples::default());
+    let mut first = Samples::default();
+    let mut next = Samples::default();
     let idle = |control_loop: &mut ControlLoop| {
         let started_at = thread_cpu_time();
         let plan = control_loop.reconcile(&state, &heartbeats, NOW);
@@ -139,7 +140,8 @@ pub fn large_cluster(nodes: usize, services: usize, replicas: u32) -> Result<Sta
     for number in 0..services {
         create_service_in(&mut state, number, replicas, plain, vec!["large".into()])?;
     }
-    let (mut control_loop, heartbeats) = (ControlLoop::default(), Heartbeats::new(NOW));
+    let mut control_loop = ControlLoop::default();
+    let heartbeats = Heartbeats::new(NOW);
     loop {
         let plan = control_loop.reconcile(&state, &heartbeats, NOW);
         if plan.changes.is_empty() {

@@ -25,8 +25,10 @@ pub async fn run(testbed: &Testbed, trials: usize) -> Result<Vec<Figure>> {
     let file = testbed.directory().join("stack.yaml");
     std::fs::write(&file, compose_file()).context("cannot write the Compose file")?;
     let file = file.display().to_string();
-    let (mut plans, mut starts) = (Samples::default(), Samples::default());
-    let (mut redeploys, mut entries) = (Samples::default(), Samples::default());
+    let mut plans = Samples::default();
+    let mut starts = Samples::default();
+    let mut redeploys = Samples::default();
+    let mut entries = Samples::default();
     for trial in 1..=trials {
         let leader = testbed.wait_until_healthy().await?;
         let plan =
@@ -83,7 +85,8 @@ async fn time_command(testbed: &Testbed, node: &str, args: &[&str]) -> Result<f6
 /// Waits until every service has a running task.
 async fn wait_until_all_running(testbed: &Testbed, node: &str) -> Result<()> {
     let mut client = testbed.client(node).await?;
-    let (started_at, mut running) = (Instant::now(), 0);
+    let started_at = Instant::now();
+    let mut running = 0;
     while started_at.elapsed() < WAIT_TIMEOUT {
         let tasks = client.tasks(pb::ListTasksRequest::default()).await?.tasks;
         running = tasks.iter().filter(|task| task.observed() == pb::Observed::Running).count();
@@ -97,7 +100,8 @@ async fn wait_until_all_running(testbed: &Testbed, node: &str) -> Result<()> {
 
 /// Waits until nothing is written to the log, and returns the number of its entries.
 async fn wait_until_quiet(testbed: &Testbed, node: &str) -> Result<u64> {
-    let (started_at, mut last) = (Instant::now(), applied_index(testbed, node).await?);
+    let started_at = Instant::now();
+    let mut last = applied_index(testbed, node).await?;
     while started_at.elapsed() < WAIT_TIMEOUT {
         tokio::time::sleep(QUIET_PERIOD).await;
         let now = applied_index(testbed, node).await?;

@@ -45,7 +45,8 @@ pub async fn run(testbed: &Testbed, trials: usize) -> Result<Vec<Figure>> {
 
 /// Milliseconds until the first line of output, and until the API responds.
 async fn measure_api(testbed: &Testbed, trials: usize) -> Result<(Samples, Samples)> {
-    let (mut latencies, mut responses) = (Samples::default(), Samples::default());
+    let mut latencies = Samples::default();
+    let mut responses = Samples::default();
     for number in 0..WARM_UP_TRIALS + trials {
         let leader = testbed.wait_until_healthy().await?;
         let directory = testbed.directory().join(format!("stamp-{number}"));
@@ -70,7 +71,8 @@ async fn measure_api(testbed: &Testbed, trials: usize) -> Result<(Samples, Sampl
         let started_at =
             wait_for_timestamp(&directory).await.with_context(|| format!("{name} did not start"))?;
         if number >= WARM_UP_TRIALS {
-            let (first, response) = (millis(called_at, started_at), millis(called_at, responded_at));
+            let first = millis(called_at, started_at);
+            let response = millis(called_at, responded_at);
             let count = number + 1 - WARM_UP_TRIALS;
             log_progress(&format!(
                 "start through the API, {count} of {trials}: response {response:.1} ms, first line {first:.1} ms"

@@ -54,14 +54,16 @@ pub async fn run(testbed: &Testbed, trials: usize) -> Result<Vec<Figure>> {
     testbed.wait_for_replicas(&leader, CLIENT_SERVICE, u32::from(NODES)).await?;
     let namespaces = client_namespaces(testbed, &leader).await?;
 
-    let (mut durations, mut rejected) = (Samples::default(), Samples::default());
+    let mut durations = Samples::default();
+    let mut rejected = Samples::default();
     for number in 1..=trials {
         testbed.create(&leader, &spec).await?;
         testbed.wait_for_replicas(&leader, SERVICE, REPLICAS).await?;
         let to = SocketAddr::from((vip(testbed, &leader).await?, 80));
         let tasks = running_tasks(testbed, &leader, SERVICE).await?;
         let victim = tasks.keys().nth(number % tasks.len()).context("no task runs")?.clone();
-        let (namespaces, tasks) = (namespaces.clone(), tasks.into_keys().collect());
+        let namespaces = namespaces.clone();
+        let tasks = tasks.into_keys().collect();
         let trial = testbed.with_lab(&victim, move |lab, victim| {
             let pid = *lab.containers()?.get(victim).context("the task has no process")?;
             trial(&namespaces, to, &tasks, pid)
@@ -143,7 +145,9 @@ fn trial(
         let killed = kill(Pid::from_raw(pid), Signal::SIGKILL);
         thread::sleep(POST_KILL_PERIOD);
         is_stopped.store(true, Ordering::Relaxed);
-        let (mut last, mut failed, mut total) = (0.0_f64, 0, 0);
+        let mut last = 0.0_f64;
+        let mut failed = 0;
+        let mut total = 0;
         for client in clients {
             let attempts = client.join().map_err(|_| anyhow!("a client has panicked"))??;
             ensure!(
@@ -167,7 +171,8 @@ fn trial(
 
 /// Waits until each of the tasks has responded to a request from this network namespace.
 fn wait_until_all_reachable(to: SocketAddr, tasks: &BTreeSet<String>) -> Result<()> {
-    let (mut missing, started_at) = (tasks.clone(), Instant::now());
+    let mut missing = tasks.clone();
+    let started_at = Instant::now();
     while !missing.is_empty() {
         ensure!(started_at.elapsed() < WAIT_TIMEOUT, "a node cannot reach {} of the tasks", missing.len());
         let Ok(mut stream) = TcpStream::connect_timeout(&to, CONNECT_TIMEOUT) else { continue };

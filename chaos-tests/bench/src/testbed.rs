@@ -101,7 +101,8 @@ impl Testbed {
         node: &str,
         action: impl FnOnce(&Lab, &str) -> Result<T> + Send + 'static,
     ) -> Result<T> {
-        let (lab, node) = (self.lab.clone(), node.to_owned());
+        let lab = self.lab.clone();
+        let node = node.to_owned();
         blocking(move || action(&lab, &node)).await
     }
 

@@ -41,7 +41,8 @@ pub async fn run(testbed: &Testbed, trials: usize) -> Result<Vec<Figure>> {
             state: testbed.state_dir(name).into(),
         })
     };
-    let (endpoints, ingress) = ([endpoint("n2")?, endpoint("n3")?], testbed.address("n1")?);
+    let endpoints = [endpoint("n2")?, endpoint("n3")?];
+    let ingress = testbed.address("n1")?;
     testbed.with_lab("n1", move |lab, _| measure(lab, endpoints, ingress, trials)).await
 }
 
@@ -63,7 +64,8 @@ fn measure(lab: &Lab, mut endpoints: [Endpoint; 2], ingress: Ipv4Addr, trials: u
             rswarm("n1", &format!("volume move data --to {}", target.name)).map(|()| started_at.elapsed())
         };
         if trial < trials {
-            let (tar_time, before) = (time_tar_copy(source, target)?, anonymous_bytes(&endpoints));
+            let tar_time = time_tar_copy(source, target)?;
+            let before = anonymous_bytes(&endpoints);
             let (elapsed, sizes) = sample_during(relocate, || Some(anonymous_bytes(&endpoints)));
             let elapsed = elapsed?;
             log_progress(&format!("to {}: rswarm {elapsed:.2?}, tar {tar_time:.2?}", target.name));
@@ -156,7 +158,8 @@ pub(super) fn anonymous_bytes_of(pid: i32) -> Option<u64> {
 /// The time that `tar` takes to copy the volume's files onto the target's disk, without encryption.
 fn time_tar_copy(source: &Endpoint, target: &Endpoint) -> Result<Duration> {
     let netns = |endpoint: &Endpoint| Netns::open(Path::new(&format!("/proc/{}/ns/net", endpoint.daemon)));
-    let (from, to) = (source.state.join("volumes/data/_data"), target.state.join("tar"));
+    let from = source.state.join("volumes/data/_data");
+    let to = target.state.join("tar");
     let listener = netns(target)?.run(|| TcpListener::bind((target.address, 0)))??;
     let address = listener.local_addr()?;
     fs::create_dir(&to)?;

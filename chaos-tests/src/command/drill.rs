@@ -181,7 +181,9 @@ fn soak(run: &Run, minutes: u64, out: &mut impl Write) -> Result<ExitCode> {
     watch_for_interrupts()?;
     let end = Instant::now() + Duration::from_secs(minutes * 60);
     let find = |name| drill::find(name).with_context(|| format!("no such drill: {name}"));
-    let (last, pairs, operations) = (find(LAST)?, find(PAIRS.0)?, find(OPERATIONS.0)?);
+    let last = find(LAST)?;
+    let pairs = find(PAIRS.0)?;
+    let operations = find(OPERATIONS.0)?;
     let lab = run.open(last.nodes, last.managers, None)?;
     // Drills that limit the disk or destroy the cluster need a lab of their own.
     let drills: Vec<&Drill> = drill::ALL
@@ -189,7 +191,9 @@ fn soak(run: &Run, minutes: u64, out: &mut impl Write) -> Result<ExitCode> {
         .filter(|drill| drill.disk.is_none() && !drill.destroys_lab && (drill.check_programs)().is_ok())
         .collect();
     print_progress!("soak, seed {seed}, for {minutes} min");
-    let (mut reports, mut trials, mut is_last) = (Vec::new(), Trials::default(), false);
+    let mut reports = Vec::new();
+    let mut trials = Trials::default();
+    let mut is_last = false;
     for iteration in 0_u64.. {
         is_last |= Instant::now() >= end;
         ensure!(!INTERRUPTED.load(Ordering::Relaxed), "interrupted");
@@ -263,7 +267,8 @@ impl Run {
                 Err(error) => return Err(error.context(format!("cannot run {}", drill.name))),
             }
         }
-        let (mut reports, mut trials) = (Vec::new(), Trials::default());
+        let mut reports = Vec::new();
+        let mut trials = Trials::default();
         let result = self.run_drills(&drills, socket, &mut |report| {
             if self.json {
                 for line in &report.lines {
@@ -335,7 +340,8 @@ impl Run {
     /// Calls `run` with a seed and a number of rounds until all trials of a drill are done. `run` returns how
     /// many rounds are done. Each call ends with a comparison of all writes and reads.
     fn run_trials(&self, drill: &Drill, run: &mut dyn FnMut(u64, u32) -> Result<u32>) -> Result<()> {
-        let (mut remaining, mut part) = (u32::from(self.trials), 0);
+        let mut remaining = u32::from(self.trials);
+        let mut part = 0;
         while remaining > 0 {
             ensure!(!INTERRUPTED.load(Ordering::Relaxed), "interrupted before {} finished", drill.name);
             let seed = self.seed.map_or_else(random_seed, |seed| seed.wrapping_add(part));
@@ -426,7 +432,8 @@ mod tests {
 
     #[test]
     fn the_stack_of_a_drill_can_be_deployed() {
-        let (file, text) = ("compose.yaml".to_owned(), drill::COMPOSE.as_bytes().to_vec());
+        let file = "compose.yaml".to_owned();
+        let text = drill::COMPOSE.as_bytes().to_vec();
         let files = Files { contents: [(file.clone(), text)].into(), ..Files::default() };
         let stack = Some("drill-shop".to_owned());
         let options = compose::Options { files: vec![file], name: stack, ..Default::default() };

@@ -53,7 +53,8 @@ fn image_files() -> Result<Vec<PathBuf>> {
 }
 
 pub fn lose_everything(ctx: &mut DrillContext<'_>) -> Result<()> {
-    let (cluster, lab) = (ctx.cluster, ctx.cluster.lab()?);
+    let cluster = ctx.cluster;
+    let lab = ctx.cluster.lab()?;
     let old_nodes = cluster.nodes()?;
     let old = Shell { cluster, node: &old_nodes[0] };
     let s3 = S3Server::start(cluster)?;
@@ -134,7 +135,8 @@ fn nas_destination(shell: Shell<'_>) -> Result<String> {
 }
 
 fn deploy(shell: Shell<'_>, s3: &S3Server) -> Result<()> {
-    let (directory, destination) = (shell.cluster.lab()?.directory(), &s3.destination);
+    let directory = shell.cluster.lab()?.directory();
+    let destination = &s3.destination;
     let compose = format!(
         r#"
 services:
@@ -228,7 +230,8 @@ fn measure_transfers(ctx: &mut DrillContext<'_>, shell: Shell<'_>, s3: &S3Server
 
 /// Restores the cluster and runs the commands that `restore` prints. Returns their number, without the joins.
 fn recover(cluster: TestCluster<'_>, nodes: &[String], s3: &S3Server) -> Result<usize> {
-    let (first, address) = (Shell { cluster, node: &nodes[0] }, cluster.address(&nodes[0])?);
+    let first = Shell { cluster, node: &nodes[0] };
+    let address = cluster.address(&nodes[0])?;
     let options = format!("--credentials-file backup.env --advertise-addr {address}");
     let printed = first.run(&format!("rswarm restore {} {options}", s3.destination))?;
     let commands = printed.lines().filter(|line| line.starts_with("    rswarm ") && !line.contains("rejoin"));
@@ -276,8 +279,10 @@ struct S3Server {
 impl S3Server {
     fn start(cluster: TestCluster<'_>) -> Result<Self> {
         let lab = cluster.lab()?;
-        let (node, root) = (lab.grow(1)?.remove(0), lab.directory().join("s3"));
-        let (address, bucket) = (format!("{}:9000", cluster.address(&node)?), root.join("backups"));
+        let node = lab.grow(1)?.remove(0);
+        let root = lab.directory().join("s3");
+        let address = format!("{}:9000", cluster.address(&node)?);
+        let bucket = root.join("backups");
         fs::create_dir_all(&bucket)?;
         // Nodes have a PATH of their own.
         let path = format!("PATH={}", std::env::var("PATH")?);

@@ -19,9 +19,12 @@ pub fn clock_jump(ctx: &mut DrillContext<'_>) -> Result<()> {
     const OBSERVATION_PERIOD: Duration = Duration::from_secs(5);
     let skewed = ctx.victims.clone();
     ensure_leader(ctx, &skewed[0])?;
-    let (cluster, before, nodes) = (ctx.cluster, desired_task_ids(ctx)?, ctx.cluster.nodes()?.len());
+    let cluster = ctx.cluster;
+    let before = desired_task_ids(ctx)?;
+    let nodes = ctx.cluster.nodes()?.len();
     let term = cluster.manager_view(&ctx.manager()?)?.term;
-    let (mut not_ready, mut first) = (0, None);
+    let mut not_ready = 0;
+    let mut first = None;
     for (offset_ms, message) in [(JUMP_MS, "forward"), (-JUMP_MS, "back")] {
         let since =
             ctx.record_fault(&format!("the clocks of {} jump 45 minutes {message}", skewed.join(" and ")));

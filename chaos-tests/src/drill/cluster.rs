@@ -250,7 +250,8 @@ impl TestCluster<'_> {
     /// Waits until every node is ready, and every manager follows the same leader, reaches all voters, and has
     /// caught up.
     pub fn wait_until_healthy(&self, max_wait: Duration) -> Result<()> {
-        let (nodes, managers) = (self.nodes()?, self.managers()?);
+        let nodes = self.nodes()?;
+        let managers = self.managers()?;
         self.wait_until("the cluster is healthy", max_wait, || {
             let views: Vec<ManagerView> =
                 managers.iter().map(|manager| self.manager_view(manager)).collect::<Result<_>>()?;
@@ -302,7 +303,8 @@ impl TestCluster<'_> {
         max_wait: Duration,
         mut condition: impl FnMut() -> Result<()>,
     ) -> Result<()> {
-        let (started_at, max_wait) = (Instant::now(), max_wait * self.time_scale);
+        let started_at = Instant::now();
+        let max_wait = max_wait * self.time_scale;
         loop {
             let Err(last_error) = condition() else { return Ok(()) };
             ensure!(!self.stop.load(Ordering::Relaxed), "interrupted");

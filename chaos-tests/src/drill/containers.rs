@@ -38,7 +38,8 @@ pub fn container_oom(ctx: &mut DrillContext<'_>) -> Result<()> {
     let since = ctx.record_fault("a container exceeds its memory limit");
     // The container is killed, so no response is expected.
     let _ = load::get_path(address, PORT, "/burn?mem=256m");
-    let (cluster, query_managers) = (ctx.cluster, ctx.query_managers.clone());
+    let cluster = ctx.cluster;
+    let query_managers = ctx.query_managers.clone();
     let mut report = String::new();
     ctx.cluster.wait_until("the task is OOM-killed", Duration::from_secs(20), || {
         let tasks = cluster.tasks(&query_managers, NAME)?;
@@ -66,7 +67,8 @@ fn create_service(
     port: u16,
     options: &[&str],
 ) -> Result<std::net::IpAddr> {
-    let (manager, publish) = (ctx.manager()?, format!("{port}:80"));
+    let manager = ctx.manager()?;
+    let publish = format!("{port}:80");
     let args = [
         &["service", "create", "--detach", "--name", name, "--publish", &publish],
         options,
@@ -107,7 +109,8 @@ pub fn log_flood(ctx: &mut DrillContext<'_>) -> Result<()> {
     let address = create_service(ctx, "drill-flood", PORT, &[])?;
     let node =
         ctx.cluster.wait_for_running(&ctx.query_managers, "drill-flood", 1, WAIT_TIMEOUT)?.remove(0).node;
-    let (manager, constraint) = (ctx.manager()?, format!("node.hostname=={node}"));
+    let manager = ctx.manager()?;
+    let constraint = format!("node.hostname=={node}");
     let args = [
         "service",
         "create",
@@ -119,7 +122,8 @@ pub fn log_flood(ctx: &mut DrillContext<'_>) -> Result<()> {
         "rswarm/demo",
     ];
     ctx.cluster.execute(&manager, &[&args[..], &["--print-every", "100ms"]].concat())?;
-    let (cluster, query_managers) = (ctx.cluster, ctx.query_managers.clone());
+    let cluster = ctx.cluster;
+    let query_managers = ctx.query_managers.clone();
     let read_lines = || -> Result<Vec<(u64, u64)>> {
         Ok(parse_lines(&cluster.run_on_any(&query_managers, &["service", "logs", QUIET_SERVICE])?))
     };
@@ -129,10 +133,12 @@ pub fn log_flood(ctx: &mut DrillContext<'_>) -> Result<()> {
     })?;
 
     let state = cluster.lab()?.directory().join(&node).join("state");
-    let (before, lines_before) = (directory_size(&state), read_lines()?.len());
+    let before = directory_size(&state);
+    let lines_before = read_lines()?.len();
     let since = ctx.record_fault(&format!("a container on {node} writes 256 MiB to its log"));
     load::get_path(address, PORT, &format!("/shout?mem={FLOOD_BYTES}"))?;
-    let (mut peak_bytes, mut failed_polls) = (0, 0);
+    let mut peak_bytes = 0;
+    let mut failed_polls = 0;
     ctx.cluster.wait_until("the log flood finishes", Duration::from_secs(120), || {
         peak_bytes = peak_bytes.max(directory_size(&state).saturating_sub(before));
         let response = load::get_path(address, PORT, "/shouted").inspect_err(|_| failed_polls += 1)?;
@@ -192,8 +198,9 @@ pub fn registry_down(ctx: &mut DrillContext<'_>) -> Result<()> {
     let since = ctx.record_fault("an image is pulled from a registry that is down");
     let args = ["service", "create", "--detach", "--name", "drill-missing", IMAGE];
     let output = ctx.cluster.caller(&manager)?.call(&args, WAIT_TIMEOUT)?;
-    let (cluster, query_managers, mut report) =
-        (ctx.cluster, ctx.query_managers.clone(), output.stderr.clone());
+    let cluster = ctx.cluster;
+    let query_managers = ctx.query_managers.clone();
+    let mut report = output.stderr.clone();
     if output.code == 0 {
         ctx.cluster.wait_until("the tasks report the missing image", WAIT_TIMEOUT, || {
             let tasks = cluster.tasks(&query_managers, "drill-missing")?;
@@ -252,7 +259,8 @@ pub fn fenced_node_cut(ctx: &mut DrillContext<'_>) -> Result<()> {
         }
         Ok(last)
     });
-    let (cluster, query_managers) = (ctx.cluster, ctx.query_managers.clone());
+    let cluster = ctx.cluster;
+    let query_managers = ctx.query_managers.clone();
     let mut next = None;
     ctx.cluster.wait_until("the task runs on another node", Duration::from_secs(60), || {
         let tasks = cluster.tasks(&query_managers, NAME)?;

@@ -14,7 +14,9 @@ pub fn disk_full(ctx: &mut DrillContext<'_>) -> Result<()> {
     const LARGE_SERVICE: &str = "drill-wide";
     let leader = ctx.victims[0].clone();
     ensure_leader(ctx, &leader)?;
-    let (cluster, query_managers, manager) = (ctx.cluster, ctx.query_managers.clone(), ctx.manager()?);
+    let cluster = ctx.cluster;
+    let query_managers = ctx.query_managers.clone();
+    let manager = ctx.manager()?;
     cluster.execute(
         &manager,
         &["service", "create", "--detach", "--name", LARGE_SERVICE, "--replicas", "0", "rswarm/demo"],
@@ -40,8 +42,8 @@ pub fn disk_full(ctx: &mut DrillContext<'_>) -> Result<()> {
     let elapsed = ctx.now() - since;
     ctx.note(&format!("new leader after {elapsed:.1?}"));
     ctx.measure_write_outage(since, 3_000.0, 15_000.0)?;
-    let (report, leader_report) =
-        (cluster.query(&manager, &["status"])?, cluster.query(&leader, &["status"])?);
+    let report = cluster.query(&manager, &["status"])?;
+    let leader_report = cluster.query(&leader, &["status"])?;
     ctx.expect(
         report.contains(&leader) && report.contains("no room"),
         format!("the status on {manager} does not report the full disk of {leader}"),
@@ -72,7 +74,8 @@ pub fn disk_slow(ctx: &mut DrillContext<'_>) -> Result<()> {
     const WRITES_PER_SECOND: u32 = 1;
     let leader = ctx.victims[0].clone();
     ensure_leader(ctx, &leader)?;
-    let (cluster, query_managers) = (ctx.cluster, ctx.query_managers.clone());
+    let cluster = ctx.cluster;
+    let query_managers = ctx.query_managers.clone();
     let since = ctx.record_fault(&format!(
         "the disk of {leader}, the leader, is limited to {WRITES_PER_SECOND} write per second"
     ));

@@ -171,7 +171,8 @@ fn chart(title: &str, series: &[Series], marks: &[TimelineEvent], end: u64, html
     }
     let _ = write!(html, "</div>\n<svg viewBox=\"0 0 {WIDTH} {HEIGHT}\" width=\"100%\" role=\"img\">");
     for share in [0.0, 0.5, 1.0] {
-        let (value, at) = (top * share, y(top * share));
+        let value = top * share;
+        let at = y(top * share);
         let rendered = if top < 10.0 { format!("{value:.1}") } else { format!("{value:.0}") };
         let _ = write!(
             html,

@@ -82,7 +82,8 @@ fn record_results(ctx: &mut DrillContext<'_>, since: Duration, fault_periods: &[
     );
     let failed: Vec<&RequestRecord> = records.iter().filter(|record| !record.ok).collect();
     for record in &failed {
-        let (at, elapsed) = (record.at.as_secs_f64(), record.elapsed.as_secs_f64() * 1e3);
+        let at = record.at.as_secs_f64();
+        let elapsed = record.elapsed.as_secs_f64() * 1e3;
         ctx.note(&format!("a request that was sent at {at:.3} s failed after {elapsed:.0} ms"));
     }
     ctx.measure("failed_requests", failed.len() as f64, "count", Some(0.0), Some(0.0));

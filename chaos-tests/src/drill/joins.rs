@@ -12,7 +12,8 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Joins new nodes all at once, gives them tasks, and removes them again.
 pub fn join_storm(ctx: &mut DrillContext<'_>) -> Result<()> {
-    let (cluster, query_managers) = (ctx.cluster, ctx.query_managers.clone());
+    let cluster = ctx.cluster;
+    let query_managers = ctx.query_managers.clone();
     let existing = cluster.nodes()?.len();
     let names = cluster.lab()?.grow(NEW_NODES)?;
     let result = join_and_measure(ctx, existing, &names);
@@ -35,7 +36,8 @@ pub fn join_storm(ctx: &mut DrillContext<'_>) -> Result<()> {
 
 fn join_and_measure(ctx: &mut DrillContext<'_>, existing: usize, names: &[String]) -> Result<()> {
     const NAME: &str = "drill-everywhere";
-    let (cluster, query_managers) = (ctx.cluster, ctx.query_managers.clone());
+    let cluster = ctx.cluster;
+    let query_managers = ctx.query_managers.clone();
     let since = ctx.record_fault(&format!("{} join at once", names.join(", ")));
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
     cluster.lab()?.join_at_once(&names)?;

@@ -133,7 +133,8 @@ impl Stream {
         let recorder = Arc::new(Recorder::default());
         let request = Arc::new(request);
         let threads = (0..concurrency.max(1)).map(|_| {
-            let (recorder, request) = (recorder.clone(), request.clone());
+            let recorder = recorder.clone();
+            let request = request.clone();
             thread::spawn(move || {
                 while !recorder.is_closed() {
                     let started_at = Instant::now();
@@ -265,8 +266,10 @@ mod tests {
 
     #[test]
     fn open_requests_are_waited_for_and_later_ones_are_not() {
-        let (recorder, at) = (Arc::new(Recorder::default()), Duration::from_millis);
-        let (early, late) = (recorder.open(at(10)), recorder.open(at(30)));
+        let recorder = Arc::new(Recorder::default());
+        let at = Duration::from_millis;
+        let early = recorder.open(at(10));
+        let late = recorder.open(at(30));
         let waits = recorder.clone();
         let waiting = thread::spawn(move || waits.wait_for_in_flight(at(20), IN_FLIGHT_TIMEOUT));
         let record = RequestRecord { at: at(10), elapsed: at(1), ok: false, opened: None, port: 0 };

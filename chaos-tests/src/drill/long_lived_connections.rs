@@ -55,7 +55,8 @@ impl LongLivedConnections {
     pub fn start(drill_start: Instant, source_network: &SourceNetwork, target: SocketAddr) -> Self {
         let shared = Arc::new(SharedState::default());
         let threads = (0..CONNECTION_COUNT).map(|number| {
-            let (shared, source_network) = (shared.clone(), source_network.clone());
+            let shared = shared.clone();
+            let source_network = source_network.clone();
             thread::spawn(move || {
                 while !shared.stop.load(Ordering::Relaxed) {
                     let netns = lock(&source_network).clone();
@@ -136,7 +137,9 @@ impl SharedState {
 
 /// Reads one response, using its `Content-Length`; `None` if canceled.
 fn read_response(stream: &mut impl Read, should_continue: impl Fn() -> bool) -> Result<Option<String>> {
-    let (started_at, mut bytes, mut chunk) = (Instant::now(), Vec::new(), [0; 4096]);
+    let started_at = Instant::now();
+    let mut bytes = Vec::new();
+    let mut chunk = [0; 4096];
     loop {
         if let Some(text) = complete_body(&bytes)? {
             return Ok(Some(text));

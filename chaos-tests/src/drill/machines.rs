@@ -105,7 +105,8 @@ pub fn partition_one_way(ctx: &mut DrillContext<'_>) -> Result<()> {
 /// Cuts a worker off for a moment, several times.
 pub fn node_flap(ctx: &mut DrillContext<'_>) -> Result<()> {
     const OUTAGE_DURATION: Duration = Duration::from_millis(800);
-    let (worker, other) = (ctx.victims[0].clone(), ctx.unaffected[0].clone());
+    let worker = ctx.victims[0].clone();
+    let other = ctx.unaffected[0].clone();
     let before = ctx.cluster.tasks(&ctx.query_managers, SERVICE)?;
     let mut longest = Duration::ZERO;
     for _ in 0..5 {
@@ -208,8 +209,8 @@ pub fn packet_loss(ctx: &mut DrillContext<'_>) -> Result<()> {
         thread::sleep(Duration::from_millis(500));
     }
     let now = ctx.cluster.lab()?.packet_counters()?;
-    let (received, forwarded) =
-        (now.received.saturating_sub(baseline.received), now.forwarded.saturating_sub(baseline.forwarded));
+    let received = now.received.saturating_sub(baseline.received);
+    let forwarded = now.forwarded.saturating_sub(baseline.forwarded);
     let lost = 100.0 * received.saturating_sub(forwarded) as f64 / received.max(1) as f64;
     ctx.measure("packets", received as f64, "count", None, None);
     ctx.measure("packets_lost", lost, "percent", None, None);
@@ -233,7 +234,8 @@ pub fn packet_loss(ctx: &mut DrillContext<'_>) -> Result<()> {
 pub fn mass_failure(ctx: &mut DrillContext<'_>) -> Result<()> {
     const OBSERVATION_PERIOD: Duration = Duration::from_secs(8);
     ensure!(ctx.cluster.nodes()?.len() >= 5, "mass-failure protection needs at least five nodes");
-    let (lost, before) = (ctx.victims.clone(), desired_task_ids(ctx)?);
+    let lost = ctx.victims.clone();
+    let before = desired_task_ids(ctx)?;
     let since = ctx.record_fault(&format!("{} become unreachable at once", lost.join(", ")));
     let isolated_groups: Vec<Vec<String>> = lost.iter().map(|node| vec![node.clone()]).collect();
     ctx.cluster.lab()?.partition(&isolated_groups)?;

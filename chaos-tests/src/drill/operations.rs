@@ -61,7 +61,8 @@ impl std::fmt::Display for Operation {
 
 /// Runs five operations interleaved with faults, and then powers off a manager.
 pub fn operations_and_faults(ctx: &mut DrillContext<'_>) -> Result<()> {
-    let (cluster, managers) = (ctx.cluster, ctx.query_managers.clone());
+    let cluster = ctx.cluster;
+    let managers = ctx.query_managers.clone();
     // An earlier failed drill may have left resources in this lab.
     deployments::clear(cluster, &managers).context("before the operations")?;
     let result = run_operations(ctx);
@@ -73,7 +74,8 @@ pub fn operations_and_faults(ctx: &mut DrillContext<'_>) -> Result<()> {
 }
 
 fn run_operations(ctx: &mut DrillContext<'_>) -> Result<()> {
-    let (cluster, victim) = (ctx.cluster, ctx.victims[0].clone());
+    let cluster = ctx.cluster;
+    let victim = ctx.victims[0].clone();
     let mut remaining = choose_operations(ctx, &victim)?;
     let mut files = Vec::<File>::new();
     deployments::create_cron_job(cluster, &ctx.query_managers)?;
@@ -121,7 +123,8 @@ fn run_operations(ctx: &mut DrillContext<'_>) -> Result<()> {
 /// Chooses the operations, last one first: a root rotation, restarts, one that involves secrets and configs, and
 /// others chosen by the seed, in random order.
 fn choose_operations(ctx: &mut DrillContext<'_>, victim: &str) -> Result<Vec<Operation>> {
-    let (nodes, managers) = (ctx.cluster.nodes()?, ctx.cluster.managers()?);
+    let nodes = ctx.cluster.nodes()?;
+    let managers = ctx.cluster.managers()?;
     let without_victim =
         |of: &[String]| of.iter().filter(|node| *node != victim).cloned().collect::<Vec<_>>();
     let workers: Vec<String> = nodes.iter().filter(|node| !managers.contains(node)).cloned().collect();

@@ -88,13 +88,15 @@ impl Fault {
 /// Injects a fault into each of the two victims, every other time during an update.
 pub fn overlapping_faults(ctx: &mut DrillContext<'_>) -> Result<()> {
     const FAULT_DURATION: Duration = Duration::from_secs(6);
-    let (victims, managers) = (ctx.victims.clone(), ctx.cluster.managers()?);
+    let victims = ctx.victims.clone();
+    let managers = ctx.cluster.managers()?;
     let updated = ctx.random_below(2) == 0;
     if updated {
         let order = updates::ORDERS[ctx.random_below(updates::ORDERS.len())];
         updates::start_update(ctx, order)?;
     }
-    let (mut non_voting, mut faulty) = (0, 0);
+    let mut non_voting = 0;
+    let mut faulty = 0;
     for node in &victims {
         let fault = Fault::ALL[ctx.random_below(Fault::ALL.len())];
         ctx.record_fault(&format!("{node} {}", fault.message()));

@@ -163,7 +163,8 @@ impl DrillContext<'_> {
             bail!("this drill cannot run on VM nodes: {reason}");
         }
         self.cluster.wait_until_healthy(RECOVERY_TIMEOUT).context("before the drill")?;
-        let (nodes, managers) = (self.cluster.nodes()?.len(), self.cluster.managers()?.len());
+        let nodes = self.cluster.nodes()?.len();
+        let managers = self.cluster.managers()?.len();
         ensure!(
             !can_enter_containers
                 || (nodes >= usize::from(drill.nodes) && managers >= usize::from(drill.managers)),
@@ -179,9 +180,11 @@ impl DrillContext<'_> {
         self.set_up(can_enter_containers)?;
         let stop = Arc::new(AtomicBool::new(false));
         thread::scope(|scope| {
-            let (cluster, query_managers, drill_start) =
-                (self.cluster, self.load_targets.query_managers.clone(), self.drill_start);
-            let (shared_samples, sampler_stop) = (samples.clone(), stop.clone());
+            let cluster = self.cluster;
+            let query_managers = self.load_targets.query_managers.clone();
+            let drill_start = self.drill_start;
+            let shared_samples = samples.clone();
+            let sampler_stop = stop.clone();
             scope.spawn(move || {
                 sample_cluster(cluster, &query_managers, drill_start, &shared_samples, &sampler_stop)
             });
@@ -194,7 +197,9 @@ impl DrillContext<'_> {
 
     /// Chooses the victims, and directs the load to the other nodes.
     fn choose_victims(&mut self, drill: &Drill) -> Result<()> {
-        let (cluster, nodes, managers) = (self.cluster, self.cluster.nodes()?, self.cluster.managers()?);
+        let cluster = self.cluster;
+        let nodes = self.cluster.nodes()?;
+        let managers = self.cluster.managers()?;
         self.query_managers = managers.clone();
         self.victims = (drill.victims)(self)?;
         self.unaffected = nodes.iter().filter(|node| !self.victims.contains(node)).cloned().collect();
@@ -234,16 +239,19 @@ impl DrillContext<'_> {
             cluster.wait_for_running(&self.query_managers, SERVICE, self.load.replicas, RECOVERY_TIMEOUT)?;
         self.before = self.containers_of(&tasks)?;
 
-        let (drill_start, timeout) = (self.drill_start, load::REQUEST_TIMEOUT * cluster.time_scale);
+        let drill_start = self.drill_start;
+        let timeout = load::REQUEST_TIMEOUT * cluster.time_scale;
         let rate = |default: u32| (default / cluster.time_scale).max(1);
-        let (targets, published) = (self.load_targets.published.clone(), rate(self.load.published));
+        let targets = self.load_targets.published.clone();
+        let published = rate(self.load.published);
         let published = Stream::requests(
             drill_start,
             RequestPlan { targets, source_network: None, rate: published, time_limit: timeout },
         );
         self.streams.insert("published port", published);
         if self.load.gateways > 0 {
-            let (targets, rate) = (self.load_targets.gateways.clone(), rate(self.load.gateways));
+            let targets = self.load_targets.gateways.clone();
+            let rate = rate(self.load.gateways);
             let gateways = Stream::requests(
                 drill_start,
                 RequestPlan { targets, source_network: None, rate, time_limit: timeout },
@@ -256,7 +264,8 @@ impl DrillContext<'_> {
             self.connections =
                 Some(LongLivedConnections::start(drill_start, &self.load_targets.probe, target));
             let targets = Arc::new(Mutex::new(vec![target]));
-            let (source_network, rate) = (Some(self.load_targets.probe.clone()), rate(self.load.virtual_ip));
+            let source_network = Some(self.load_targets.probe.clone());
+            let rate = rate(self.load.virtual_ip);
             let virtual_ip = Stream::requests(
                 drill_start,
                 RequestPlan { targets, source_network, rate, time_limit: timeout },
@@ -276,8 +285,10 @@ impl DrillContext<'_> {
 
     /// Finds the network namespace of the probe container on an unaffected node.
     fn find_probe(&self) -> Result<()> {
-        let (cluster, node) = (self.cluster, &self.unaffected[0]);
-        let (name, constraint) = (format!("{PROBE_PREFIX}{node}"), format!("node.hostname=={node}"));
+        let cluster = self.cluster;
+        let node = &self.unaffected[0];
+        let name = format!("{PROBE_PREFIX}{node}");
+        let constraint = format!("node.hostname=={node}");
         let existing =
             cluster.run_on_any(&self.query_managers, &["service", "ls", "--format", "{{.Name}}"])?;
         if existing.lines().all(|line| line != name) {
@@ -294,13 +305,15 @@ impl DrillContext<'_> {
 
     /// Writes through every manager that is not a victim, and reads through all of them.
     fn start_writes_and_reads(&mut self) -> Result<()> {
-        let (cluster, writers) = (self.cluster, self.load_targets.writers.clone());
+        let cluster = self.cluster;
+        let writers = self.load_targets.writers.clone();
         let all_managers = cluster.managers()?;
         let readers =
             all_managers.iter().map(|node| cluster.caller(node)).collect::<Result<Vec<DaemonClient>>>()?;
-        let (history, run) = (self.history.clone(), millis(self.drill_start.elapsed()));
-        let (timeout, pause) =
-            (self.load.call_timeout * cluster.time_scale, self.load.write_pause * cluster.time_scale);
+        let history = self.history.clone();
+        let run = millis(self.drill_start.elapsed());
+        let timeout = self.load.call_timeout * cluster.time_scale;
+        let pause = self.load.write_pause * cluster.time_scale;
         let writes = Stream::start(self.drill_start, 2, pause, move |number| {
             let name = format!("{WRITE_PREFIX}{run}-{number}");
             let args = ["service", "create", "--detach", "--name", &name, "--replicas", "0", "rswarm/demo"];
@@ -444,7 +457,8 @@ impl DrillContext<'_> {
         }
         let service_names =
             self.cluster.run_on_any(&self.query_managers, &["service", "ls", "--format", "{{.Name}}"])?;
-        let (cluster, query_managers) = (self.cluster, self.query_managers.clone());
+        let cluster = self.cluster;
+        let query_managers = self.query_managers.clone();
         let services: Vec<&str> =
             service_names.lines().filter(|name| !name.starts_with(WRITE_PREFIX)).collect();
         let left = cluster.wait_until("no orphaned containers remain", Duration::from_secs(20), || {
@@ -465,7 +479,8 @@ impl DrillContext<'_> {
         self.cluster.repair()?;
         self.cluster.wait_until_healthy(RECOVERY_TIMEOUT)?;
         self.remove(|_| false)?;
-        let (cluster, manager) = (self.cluster, self.manager()?);
+        let cluster = self.cluster;
+        let manager = self.manager()?;
         let networks = cluster.query(&manager, &["network", "ls", "--format", "{{.Name}}"])?;
         if networks.lines().any(|name| name == NETWORK) {
             cluster.wait_until("the network is removed", RECOVERY_TIMEOUT, || {
@@ -565,7 +580,8 @@ impl DrillContext<'_> {
         target: Option<f64>,
         limit: Option<f64>,
     ) {
-        let (seed, commit) = (self.seed, self.commit.clone());
+        let seed = self.seed;
+        let commit = self.commit.clone();
         self.lines.push(Measurement { goal, value, unit, target, limit, seed, commit });
     }
 
@@ -647,8 +663,9 @@ impl DrillContext<'_> {
         target: f64,
         limit: f64,
     ) -> Result<()> {
-        let (cluster, query_managers, replicas) =
-            (self.cluster, self.query_managers.clone(), self.load.replicas);
+        let cluster = self.cluster;
+        let query_managers = self.query_managers.clone();
+        let replicas = self.load.replicas;
         cluster.wait_until("the lost tasks run elsewhere", Duration::from_secs(60), || {
             let tasks = cluster.tasks(&query_managers, SERVICE)?;
             let running = tasks.iter().filter(|task| task.runs() && !lost.contains(&task.node)).count();

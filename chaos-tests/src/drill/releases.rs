@@ -45,7 +45,8 @@ pub fn check_programs() -> Result<()> {
 }
 
 pub fn bad_release(ctx: &mut DrillContext<'_>) -> Result<()> {
-    let (cluster, manager) = (ctx.cluster, ctx.manager()?);
+    let cluster = ctx.cluster;
+    let manager = ctx.manager()?;
     let repository = serve_repository(cluster, &manager)?;
     push(&repository, "200")?;
     let add = format!("sync add --yes --insecure --interval 2s --name {SYNC} {}", repository.url());
@@ -63,7 +64,8 @@ pub(super) fn serve_repository(cluster: TestCluster<'_>, node: &str) -> Result<G
 }
 
 fn release_and_watch(ctx: &mut DrillContext<'_>, repository: &GitServer) -> Result<()> {
-    let (cluster, managers) = (ctx.cluster, ctx.query_managers.clone());
+    let cluster = ctx.cluster;
+    let managers = ctx.query_managers.clone();
     let wait_for_output = |description: &str, args: &[&str], expected: &str| {
         cluster.wait_until(description, TIMEOUT, || {
             let output = cluster.run_on_any(&managers, args)?;
@@ -80,7 +82,8 @@ fn release_and_watch(ctx: &mut DrillContext<'_>, repository: &GitServer) -> Resu
             .collect())
     };
     wait_for_output("the first commit is deployed", &["sync", "ls"], "synced")?;
-    let (stable, start) = (running()?, Instant::now());
+    let stable = running()?;
+    let start = Instant::now();
     let mut streams = vec![send_requests(ctx, start, RATE)?];
     streams[0].wait_for_successes(RATE as usize, TIMEOUT)?;
 
@@ -106,7 +109,8 @@ fn release_and_watch(ctx: &mut DrillContext<'_>, repository: &GitServer) -> Resu
     })?;
     ctx.measure("recovered", (ctx.now() - pushed_at).as_secs_f64() * 1e3, "ms", Some(45_000.0), None);
 
-    let (recovered_at, polls) = (start.elapsed(), repository.poll_count());
+    let recovered_at = start.elapsed();
+    let polls = repository.poll_count();
     cluster.wait_until("the new leader has polled again", TIMEOUT, || {
         ensure!(repository.poll_count() >= polls + 3, "too few polls");
         Ok(())

@@ -122,7 +122,9 @@ impl RequestPlan {
                     continue;
                 }
                 open.set(open.get() + 1);
-                let (recorder, open, timeout) = (recorder.clone(), open.clone(), self.time_limit);
+                let recorder = recorder.clone();
+                let open = open.clone();
+                let timeout = self.time_limit;
                 tokio::task::spawn_local(async move {
                     send_request(drill_start, target, timeout, &recorder).await;
                     open.set(open.get() - 1);
@@ -145,7 +147,8 @@ async fn send_request(
 ) {
     let at = drill_start.elapsed();
     let _open = recorder.open(at);
-    let (mut opened, mut port) = (None, 0);
+    let mut opened = None;
+    let mut port = 0;
     let response = async {
         let mut stream =
             TcpStream::connect(target).await.map_err(describe_error).context("cannot connect")?;

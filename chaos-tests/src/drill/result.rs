@@ -135,7 +135,8 @@ impl Distribution {
     pub fn add(&mut self, value: f64, unit: &str, target: Option<f64>) {
         let index = self.values.partition_point(|existing| *existing <= value);
         self.values.insert(index, value);
-        (self.unit, self.target) = (unit.to_owned(), target);
+        self.unit = unit.to_owned();
+        self.target = target;
     }
 
     pub fn count(&self) -> usize {

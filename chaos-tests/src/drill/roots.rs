@@ -15,7 +15,8 @@ pub fn ca_rotation(ctx: &mut DrillContext<'_>) -> Result<()> {
     let [leader, worker] = <[String; 2]>::try_from(ctx.victims.clone())
         .map_err(|victims| anyhow::anyhow!("expected two target nodes, not {}", victims.len()))?;
     ensure_leader(ctx, &leader)?;
-    let (cluster, manager) = (ctx.cluster, ctx.manager()?);
+    let cluster = ctx.cluster;
+    let manager = ctx.manager()?;
     let first = root_certificate(ctx, &manager)?;
     let since = ctx.record_fault("the root certificate is rotated");
     let second = cluster.execute(&manager, &["ca", "--rotate", "--quiet", "--timeout", ROTATION_TIMEOUT])?;

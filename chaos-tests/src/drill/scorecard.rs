@@ -197,7 +197,8 @@ pub fn render(trials: &Trials) -> String {
                     99th percentile of fewer than 100 trials is the maximum.\n"
             .to_owned();
     let listed = |all: &BTreeSet<String>, separator| all.iter().cloned().collect::<Vec<_>>().join(separator);
-    let (commits, machines) = (listed(&trials.commits, ", "), listed(&trials.machines, "; "));
+    let commits = listed(&trials.commits, ", ");
+    let machines = listed(&trials.machines, "; ");
     let _ = writeln!(text, "\n{COMMIT_PREFIX}{commits}.\n{MACHINES_PREFIX}{machines}.\n");
     let drills = trials.drills.iter().map(|(name, summary)| {
         let verdict = match Outcome::new(summary.failed > 0, summary.results.values()) {
@@ -206,7 +207,9 @@ pub fn render(trials: &Trials) -> String {
             Outcome::Failed => format!("**no**, {} failed", summary.failed),
         };
         let seeds: Vec<String> = summary.seeds.iter().map(u64::to_string).collect();
-        let (promise, count, seeds) = (&summary.promise, summary.trials, seeds.join(", "));
+        let promise = &summary.promise;
+        let count = summary.trials;
+        let seeds = seeds.join(", ");
         (name.clone(), format!("| {name} | {promise} | {verdict} | {count} | {seeds} |"))
     });
     text.push_str(&trials.table(0, drills));
@@ -217,7 +220,8 @@ pub fn render(trials: &Trials) -> String {
             (Some(target), _) => format!("≤ {target}, **missed**"),
         };
         let [median, p99, all] = [50, 99, 100].map(|percent| rounded(measured.percentile(percent)));
-        let (unit, count) = (&measured.unit, measured.count());
+        let unit = &measured.unit;
+        let count = measured.count();
         (goal.clone(), format!("| {goal} | {target} | {median} | {p99} | {all} | {unit} | {count} |"))
     });
     text.push('\n');
@@ -229,8 +233,8 @@ pub fn render(trials: &Trials) -> String {
         };
         let missed = if runs.iter().any(|run| run.met() == Some(false)) { ", **missed**" } else { "" };
         let target = first.target.as_deref().unwrap_or("-").replace("<=", "≤ ").replace(">=", "≥ ");
-        let (values, counts) =
-            (listed(&|run| rounded(run.value).to_string()), listed(&|run| run.n.to_string()));
+        let values = listed(&|run| rounded(run.value).to_string());
+        let counts = listed(&|run| run.n.to_string());
         Some((goal.clone(), format!("| {goal} | {target}{missed} | {values} | {} | {counts} |", first.unit)))
     });
     let figures = trials.table(2, figures);

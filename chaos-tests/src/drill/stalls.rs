@@ -76,7 +76,8 @@ pub fn random_stalls(ctx: &mut DrillContext<'_>) -> Result<()> {
 fn schedule(ctx: &mut DrillContext<'_>, daemons: &[Daemon]) -> Vec<(u64, usize, Signal)> {
     let mut signals = Vec::new();
     for (index, daemon) in daemons.iter().enumerate() {
-        let (mut at_ms, mut stalls) = (ctx.random_below(800) as u64, Vec::new());
+        let mut at_ms = ctx.random_below(800) as u64;
+        let mut stalls = Vec::new();
         while at_ms < WINDOW_MS {
             let length_ms = (STALL_MIN_MS * STALL_SPREAD.powf(ctx.random_below(1001) as f64 / 1000.0)) as u64;
             signals.extend([(at_ms, index, Signal::STOP), (at_ms + length_ms, index, Signal::CONT)]);
@@ -96,7 +97,8 @@ fn race(dialer: &Daemon, peer: &Daemon) -> Result<()> {
     let mut log = File::open(&dialer.log).with_context(|| format!("cannot read {}", dialer.log.display()))?;
     log.seek(SeekFrom::End(0))?;
     peer.signal(Signal::STOP)?;
-    let (stopped, mut logged) = (Instant::now(), Vec::new());
+    let stopped = Instant::now();
+    let mut logged = Vec::new();
     // The message only sharpens the timing; without it the race is less likely.
     while stopped.elapsed() < Duration::from_millis(700)
         && !String::from_utf8_lossy(&logged).contains("overlay peer is not responding")
@@ -113,7 +115,8 @@ fn race(dialer: &Daemon, peer: &Daemon) -> Result<()> {
 
 /// Requests a page from every node's task in the container of every other node's task.
 fn check_pairs(ctx: &DrillContext<'_>) -> Result<()> {
-    let (cluster, mut endpoints) = (ctx.cluster, Vec::new());
+    let cluster = ctx.cluster;
+    let mut endpoints = Vec::new();
     let containers = cluster.containers()?;
     for task in cluster.tasks(&ctx.query_managers, SERVICE)?.into_iter().filter(|task| task.runs()) {
         let pid = containers.get(&task.id).with_context(|| format!("{} has no container", task.name))?;
@@ -145,7 +148,8 @@ fn get(address: IpAddr) -> Result<()> {
 /// The highest share of one CPU that a data thread uses, in percent.
 fn busiest_data_thread(daemons: &[Daemon]) -> Result<f64> {
     let read = || daemons.iter().map(Daemon::data_thread_ticks).collect::<Result<Vec<u64>>>();
-    let (started, before) = (Instant::now(), read()?);
+    let started = Instant::now();
+    let before = read()?;
     sleep(Duration::from_millis(700));
     let ticks = read()?.iter().zip(before).map(|(after, before)| after - before).max().unwrap_or(0);
     // Linux reports 100 ticks a second.

@@ -63,7 +63,8 @@ pub fn with_node_loss(ctx: &mut DrillContext<'_>) -> Result<()> {
     for (number, order) in ORDERS.into_iter().enumerate() {
         let old_tasks = start_update(ctx, order)?;
         if number == faulty_update {
-            let (cluster, query_managers) = (ctx.cluster, ctx.query_managers.clone());
+            let cluster = ctx.cluster;
+            let query_managers = ctx.query_managers.clone();
             ctx.cluster.wait_until("some tasks are new", UPDATE_TIMEOUT, || {
                 let tasks = cluster.tasks(&query_managers, SERVICE)?;
                 let new = tasks.iter().filter(|task| task.runs() && !old_tasks.contains(&task.id)).count();
@@ -93,7 +94,8 @@ pub fn start_update(ctx: &mut DrillContext<'_>, order: &str) -> Result<BTreeSet<
 /// Waits until the update is completed.
 pub fn wait_for_completion(ctx: &mut DrillContext<'_>, order: &str) -> Result<()> {
     let started_at = ctx.now();
-    let (cluster, query_managers) = (ctx.cluster, ctx.query_managers.clone());
+    let cluster = ctx.cluster;
+    let query_managers = ctx.query_managers.clone();
     let mut failed_status = None;
     ctx.cluster.wait_until(&format!("the {order} update completes"), UPDATE_TIMEOUT, || {
         let stdout = cluster.run_on_any(&query_managers, &["service", "inspect", SERVICE])?;
@@ -129,7 +131,8 @@ fn power_off_victim(ctx: &mut DrillContext<'_>, victim: &str) -> Result<NodeLoss
 }
 
 fn record_results(ctx: &mut DrillContext<'_>, since: Duration, loss: Option<&NodeLoss>) {
-    let (mut failed, mut cut) = (0, 0);
+    let mut failed = 0;
+    let mut cut = 0;
     let until = ctx.now();
     ctx.wait_for_in_flight();
     for stream_name in ["virtual IP", "published port"] {

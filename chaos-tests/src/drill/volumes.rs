@@ -28,7 +28,8 @@ enum Victim {
 
 /// Moves a volume ten times, three of them with a fault, and then looks for every acknowledged row.
 pub fn move_under_load(ctx: &mut DrillContext<'_>) -> Result<()> {
-    let (cluster, manager) = (ctx.cluster, ctx.manager()?);
+    let cluster = ctx.cluster;
+    let manager = ctx.manager()?;
     // A lab may have the volumes of earlier runs.
     let volume = format!("{SERVICE}-{}", ctx.random_below(1 << 30));
     let mount = format!("--mount src={volume},dst=/data --publish {PORT}:80");
@@ -64,7 +65,8 @@ pub fn move_under_load(ctx: &mut DrillContext<'_>) -> Result<()> {
 }
 
 fn make_moves(ctx: &mut DrillContext<'_>, volume: &str, address: IpAddr) -> Result<()> {
-    let (cluster, mut move_duration) = (ctx.cluster, Duration::ZERO);
+    let cluster = ctx.cluster;
+    let mut move_duration = Duration::ZERO;
     for number in 0..MOVES {
         let source = cluster.wait_for_running(&ctx.query_managers, SERVICE, 1, TIMEOUT)?.remove(0).node;
         let other_nodes: Vec<String> = cluster.nodes()?.into_iter().filter(|node| *node != source).collect();
@@ -72,7 +74,8 @@ fn make_moves(ctx: &mut DrillContext<'_>, volume: &str, address: IpAddr) -> Resu
             other_nodes.get(ctx.random_below(other_nodes.len())).context("the lab has only one node")?;
         let faults = [(2, Victim::Source), (5, Victim::Target), (8, Victim::Leader)];
         let victim = faults.into_iter().find(|(at, _)| *at == number).map(|(_, victim)| victim);
-        let (manager, leader) = (ctx.manager()?, ctx.leader()?);
+        let manager = ctx.manager()?;
+        let leader = ctx.leader()?;
         cluster.execute_line(&manager, &format!("volume move {volume} --to {target} --detach"))?;
         let started_at = Instant::now();
         if let Some(victim) = victim {

@@ -26,7 +26,8 @@ pub fn archive(name: &str, layer: &[u8], config: &Value) -> Result<Vec<u8>> {
     });
     let manifest = json!([{ "Config": "config.json", "RepoTags": [name], "Layers": ["layer.tar"] }]);
     let mut archive = tar::Builder::new(Vec::new());
-    let (config, manifest) = (config.to_string(), manifest.to_string());
+    let config = config.to_string();
+    let manifest = manifest.to_string();
     for (path, bytes) in
         [("layer.tar", layer), ("config.json", config.as_bytes()), ("manifest.json", manifest.as_bytes())]
     {

@@ -84,7 +84,8 @@ pub fn image(name: &str, files: Vec<PathBuf>, texts: &[(&str, &str)]) -> Result<
         all_files.insert(parent.canonicalize()?.join(name), file);
     }
     for (target, file) in all_files {
-        let (bytes, mode) = (fs::read(&file)?, fs::metadata(&file)?.permissions().mode());
+        let bytes = fs::read(&file)?;
+        let mode = fs::metadata(&file)?.permissions().mode();
         let mut header = entry(EntryType::Regular, mode & 0o777, bytes.len());
         layer.append_data(&mut header, target.strip_prefix("/")?, &bytes[..])?;
     }

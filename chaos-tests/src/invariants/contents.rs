@@ -31,7 +31,8 @@ pub(super) fn check_payloads_exist(state: &State) -> CheckResult {
         // A secret or config that the apply set itself declares is listed among its contents.
         let mut referenced = release.payload_ids().filter(|payload| *payload != PayloadId::default());
         if let Some(missing) = referenced.find(|payload| !existing.contains(payload)) {
-            let (number, owner) = (release.number, &release.set.owner);
+            let number = release.number;
+            let owner = &release.set.owner;
             return fail(format!("release {number} of {owner} references the missing payload {missing}"));
         }
     }

@@ -86,7 +86,8 @@ pub(super) fn check_jobs_not_rerun(step: &Step<'_>) -> CheckResult {
             let live = of_run(state).into_iter().filter(|task| task.is_live() && task.is_wanted());
             live.filter(|task| !is_lost(state, task)).map(|task| task.slot).collect::<BTreeSet<_>>().len()
         };
-        let (before, after) = (active(step.before), active(step.after));
+        let before = active(step.before);
+        let after = active(step.after);
         if let Mode::ReplicatedJob { max_concurrent: max @ 1.., .. } = service.spec.mode
             && after > before
             && after > max as usize

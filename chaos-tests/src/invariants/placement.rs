@@ -75,7 +75,8 @@ fn reserved(state: &State, node: NodeId) -> Resources {
 
 pub(super) fn check_capacity(state: &State) -> CheckResult {
     for node in state.nodes() {
-        let (used, capacity) = (reserved(state, node.id), node.description.capacity);
+        let used = reserved(state, node.id);
+        let capacity = node.description.capacity;
         if used.nano_cpus > capacity.nano_cpus || used.memory_bytes > capacity.memory_bytes {
             return fail(format!("{} has {capacity:?}, of which {used:?} are reserved", node.hostname));
         }
@@ -92,9 +93,11 @@ pub(super) fn check_pending_tasks(view: &ClusterView<'_>) -> CheckResult {
     };
     let is_pending = |task: &&Arc<Task>| task.observed == Observed::Pending && task.is_wanted();
     for task in state.tasks().filter(|task| is_pending(task) && !rules::has_affinity_rules(state, task)) {
-        let (requested, ports) = (task.spec.resources.reservations, host_ports(task));
+        let requested = task.spec.resources.reservations;
+        let ports = host_ports(task);
         let fits = |node: &&Arc<Node>| {
-            let (used, capacity) = (reserved(state, node.id), node.description.capacity);
+            let used = reserved(state, node.id);
+            let capacity = node.description.capacity;
             node.status == NodeStatus::Ready
                 && node.availability == Availability::Active
                 && task.slot.node().is_none_or(|slot_node| slot_node == node.id)

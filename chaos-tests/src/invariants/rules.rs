@@ -71,7 +71,8 @@ pub(super) fn check_colocation(step: &Step<'_>) -> CheckResult {
                 continue;
             };
             if count_other_tasks(state, node.id, target.id, task) > 0 {
-                let (name, host) = (&rule.service, &node.hostname);
+                let name = &rule.service;
+                let host = &node.hostname;
                 return fail(format!("{} is on {host}, beside {name}", task.name()));
             }
         }
@@ -94,7 +95,8 @@ fn amount_in_use(state: &State, node: NodeId, kind: &str) -> u64 {
 pub(super) fn check_generic_resources(state: &State) -> CheckResult {
     for node in state.nodes() {
         for (kind, inventory) in &node.description.generic {
-            let (used, capacity) = (amount_in_use(state, node.id, kind), inventory.len());
+            let used = amount_in_use(state, node.id, kind);
+            let capacity = inventory.len();
             if used > capacity {
                 return fail(format!("{} has {capacity} {kind}, of which {used} are claimed", node.hostname));
             }

@@ -87,7 +87,9 @@ pub(super) fn check_fencing(view: &ClusterView<'_>) -> CheckResult {
         view.containers.iter().filter(|container| container.running && container.fenced).filter(member)
     {
         if let Some(other) = holders.insert((container.service, container.slot), container.task) {
-            let (slot, service, task) = (container.slot, container.service, container.task);
+            let slot = container.slot;
+            let service = container.service;
+            let task = container.task;
             return fail(format!("fenced slot {slot} of {service} runs twice: {other} and {task}"));
         }
     }

@@ -194,13 +194,15 @@ impl Lab {
             .with_context(|| format!("cannot find the binary {}", program.display()))?;
         let mut record = Record::new(name, program, None)?;
         record.backend = manifest.backend;
-        (record.internet, record.config) = (manifest.internet, manifest.config);
+        record.internet = manifest.internet;
+        record.config = manifest.config;
         record.subnet = Some(manifest.subnet);
         record.nodes = manifest.nodes.into_iter().map(|node| NodeRecord { init: None, ..node }).collect();
         let has_node = |node: &String| record.nodes.iter().any(|recorded| recorded.name == *node);
         let cuts = manifest.cuts.into_iter().filter(|cut| has_node(&cut.from) && has_node(&cut.to));
         let links = manifest.links.into_iter().filter(|link| has_node(&link.from) && has_node(&link.to));
-        (record.cuts, record.links) = (cuts.collect(), links.collect());
+        record.cuts = cuts.collect();
+        record.links = links.collect();
         record.write(&lab.directory)?;
         for node in &record.nodes {
             let state = lab.directory.join(&node.name).join("state");
@@ -377,8 +379,10 @@ fn extract_entry<R: Read>(root: &OwnedFd, path: &Path, entry: &mut tar::Entry<'_
         }
         other => bail!("unsupported entry type {other:?}"),
     }
-    let (uid, gid) = (u32::try_from(header.uid()?)?, u32::try_from(header.gid()?)?);
-    let (uid, gid) = (rustix::fs::Uid::from_raw(uid), rustix::fs::Gid::from_raw(gid));
+    let uid = u32::try_from(header.uid()?)?;
+    let gid = u32::try_from(header.gid()?)?;
+    let uid = rustix::fs::Uid::from_raw(uid);
+    let gid = rustix::fs::Gid::from_raw(gid);
     rustix::fs::chownat(&parent, &name, Some(uid), Some(gid), AtFlags::SYMLINK_NOFOLLOW)?;
     if kind != EntryType::Symlink {
         // The entry was just created, so it is not a symlink.
@@ -434,7 +438,8 @@ fn open_parent_beneath(root: &OwnedFd, path: &Path) -> Result<(OwnedFd, PathBuf)
 /// Skips runs of zeros, because VM disks are mostly empty.
 fn copy_sparse(from: &mut impl Read, to: &mut File) -> Result<()> {
     use std::os::unix::fs::FileExt;
-    let (mut chunk, mut offset) = (vec![0; CHUNK_SIZE], 0_u64);
+    let mut chunk = vec![0; CHUNK_SIZE];
+    let mut offset = 0_u64;
     loop {
         let mut filled = 0;
         while filled < CHUNK_SIZE {
@@ -480,7 +485,8 @@ mod tests {
             rswarm_testing::skip!("files of other users need root");
             return;
         }
-        let (from, to) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let from = tempfile::tempdir().unwrap();
+        let to = tempfile::tempdir().unwrap();
         let node_dir = from.path().join("n1");
         fs::create_dir_all(node_dir.join("state/deep")).unwrap();
         fs::write(node_dir.join("state/text"), "words").unwrap();

@@ -43,7 +43,8 @@ impl Lab {
             .with_context(|| format!("cannot find the binary {}", options.program.display()))?;
         let mut record = Record::new(&options.name, program, options.daemon_command.clone())?;
         record.backend = options.backend;
-        (record.internet, record.config) = (options.internet, options.config.clone());
+        record.internet = options.internet;
+        record.config = options.config.clone();
         record.stability_period = options.stability_period;
         if record.backend.is_debian() {
             vm::debian::link_image(&self.directory, progress, interrupted)?;
@@ -222,7 +223,9 @@ impl Lab {
         let timeout = if is_debian { vm::debian::TIMEOUT } else { vm::BOOT_TIMEOUT };
         let deadline = Instant::now() + timeout;
         for name in names {
-            let (init, name, sender) = (running_init(record.node(name)?)?, name.clone(), sender.clone());
+            let init = running_init(record.node(name)?)?;
+            let name = name.clone();
+            let sender = sender.clone();
             let lab = Self { name: self.name.clone(), directory: self.directory.clone(), owned: false };
             // This thread is not joined: it exits when the VM does.
             thread::spawn(move || {

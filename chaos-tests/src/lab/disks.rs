@@ -47,7 +47,8 @@ impl Lab {
     /// Replaces the state of a node's disk. Powering the node off clears every fault except a full disk.
     pub fn set_disk(&self, name: &str, disk: Disk) -> Result<()> {
         self.update_record(|record| {
-            let (node, backend) = (record.node(name)?, record.backend);
+            let node = record.node(name)?;
+            let backend = record.backend;
             let init = running_init(node)?;
             let node_dir = self.directory.join(name);
             if disk == Disk::Slow(0) {
@@ -57,7 +58,8 @@ impl Lab {
                 let writes = if let Disk::Slow(writes) = disk { writes } else { 0 };
                 send_command(init, &format!("throttle {writes}"))?;
                 send_command(init, if disk == Disk::Failing { "disk fails" } else { "disk works" })?;
-                let (ballast, marker) = (format!("{}/{BALLAST}", vm::guest_init::DISK_MOUNT_POINT), node_dir.join(BALLAST));
+                let ballast = format!("{}/{BALLAST}", vm::guest_init::DISK_MOUNT_POINT);
+                let marker = node_dir.join(BALLAST);
                 let request = |args: &[&str]| self.node(name).rswarm(&[&[FILL_COMMAND, &ballast], args].concat())?.ok();
                 if disk == Disk::Full {
                     File::create(&marker).with_context(|| format!("cannot write {}", marker.display()))?;

@@ -135,7 +135,8 @@ impl Lab {
     /// Cuts one direction of one link: packets from `from` no longer reach `to`. The other direction stays.
     pub fn cut(&self, from: &str, to: &str) -> Result<()> {
         self.update_record(|record| {
-            let (from, to) = (record.node(from)?.name.clone(), record.node(to)?.name.clone());
+            let from = record.node(from)?.name.clone();
+            let to = record.node(to)?.name.clone();
             record.cuts.insert(Cut { from, to });
             self.apply_network_faults(record)
         })
@@ -151,7 +152,8 @@ impl Lab {
         link.check()?;
         self.update_record(|record| {
             for (from, to) in pairs {
-                let (from, to) = (record.node(from)?.name.clone(), record.node(to)?.name.clone());
+                let from = record.node(from)?.name.clone();
+                let to = record.node(to)?.name.clone();
                 ensure!(from != to, "a link needs two different nodes");
                 record.links.retain(|degraded| (&degraded.from, &degraded.to) != (&from, &to));
                 if !link.is_healthy() {

@@ -84,7 +84,9 @@ impl Lab {
             let (sender, receiver) = mpsc::channel();
             thread::scope(|scope| {
                 for name in batch {
-                    let (sender, token, manager_address) = (sender.clone(), token.trim(), &manager_address);
+                    let sender = sender.clone();
+                    let token = token.trim();
+                    let manager_address = &manager_address;
                     scope.spawn(move || {
                         let started_at = Instant::now();
                         let joined = self.run(name, &["join", "--token", token, manager_address]);
@@ -136,8 +138,8 @@ impl Lab {
         let first = nodes.first().context("the lab has no nodes")?;
         let started_at = Instant::now();
         progress("web", "creating, one replica per node");
-        let (replicas, publish) =
-            (format!("--replicas={}", nodes.len()), format!("--publish={DEMO_PORT}:80"));
+        let replicas = format!("--replicas={}", nodes.len());
+        let publish = format!("--publish={DEMO_PORT}:80");
         let args = ["service", "create", "--name=web", &replicas, &publish, "rswarm/demo"];
         let created = self.node(&first.name).rswarm_within(&args, DEMO_TIMEOUT).and_then(CommandOutput::ok);
         created.with_context(|| self.log_tail(&first.name))?;

@@ -183,7 +183,8 @@ pub(super) fn serve(directory: &Path) -> Result<()> {
 
     let mut device: Option<File> = None;
     let mut shaper = Shaper::new(BTreeMap::new());
-    let (mut queue, mut sequence) = (PacketQueue::new(), 0);
+    let mut queue = PacketQueue::new();
+    let mut sequence = 0;
     loop {
         let now = Instant::now();
         while queue.peek().is_some_and(|Reverse((due, ..))| *due <= now) {

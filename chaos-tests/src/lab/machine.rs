@@ -143,7 +143,8 @@ fn run_switch(arguments: &[OsString]) -> Result<ExitCode> {
 fn init(arguments: &[OsString]) -> Result<ExitCode> {
     let [directory, name] = arguments else { bail!("usage: {INIT_COMMAND} LAB_DIRECTORY NODE") };
     close_inherited()?;
-    let (directory, name) = (Path::new(directory), name.to_string_lossy());
+    let directory = Path::new(directory);
+    let name = name.to_string_lossy();
     let record = Record::read(directory)?.context("the directory contains no lab")?;
     let node = record.node(&name)?.clone();
     let cgroups = cgroups_of(directory).node(&name);
@@ -600,7 +601,8 @@ fn enter(arguments: &[OsString]) -> Result<ExitCode> {
         bail!("usage: {ENTER_COMMAND} LAB_DIRECTORY NODE -- COMMAND…");
     };
     ensure!(dashes.as_bytes() == b"--", "usage: {ENTER_COMMAND} LAB_DIRECTORY NODE -- COMMAND…");
-    let (directory, name) = (Path::new(directory), name.to_string_lossy());
+    let directory = Path::new(directory);
+    let name = name.to_string_lossy();
     let record = Record::read(directory)?.context("the directory contains no lab")?;
     let process = record.node(&name)?.init;
     let init = process.and_then(Process::open);

@@ -37,7 +37,8 @@ mod tests {
     #[test]
     fn each_copy_gets_a_new_inode() {
         let directory = tempfile::tempdir().expect("a directory");
-        let (program, to) = (directory.path().join("rswarm"), directory.path().join(FILE));
+        let program = directory.path().join("rswarm");
+        let to = directory.path().join(FILE);
         fs::write(&program, "the program").expect("a file");
         copy(&program, &to).expect("the copy succeeds");
         let first = fs::File::open(&to).expect("the first copy");

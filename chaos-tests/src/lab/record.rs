@@ -205,7 +205,8 @@ impl Record {
 
     /// Replaces the record in a lab's directory.
     pub fn write(&self, directory: &Path) -> Result<()> {
-        let (path, temp_path) = (directory.join("lab.json"), directory.join("lab.json.new"));
+        let path = directory.join("lab.json");
+        let temp_path = directory.join("lab.json.new");
         let write = || -> Result<()> {
             let mut file = File::create(&temp_path)?;
             file.write_all(&serde_json::to_vec_pretty(self)?)?;

@@ -49,12 +49,14 @@ impl Lab {
                 })?
             }
         };
-        let (init, link) = (usable(node)?, lab.socket_link(&node.name));
+        let init = usable(node)?;
+        let link = lab.socket_link(&node.name);
         if !link.exists() {
             // An earlier version has booted the node.
             lab.link_sockets(&node.name, init)?;
         }
-        let (rswarm, docker) = (link.join("rswarm.sock"), link.join("docker.sock"));
+        let rswarm = link.join("rswarm.sock");
+        let docker = link.join("docker.sock");
         ensure!(
             SocketAddr::from_pathname(&rswarm).is_ok(),
             "{} is too long for a socket address; create the lab with a shorter name or RSWARM_LAB_DIR",

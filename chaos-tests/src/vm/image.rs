@@ -124,16 +124,15 @@ fn strip_symbols(header: &mut [u8]) -> Option<u64> {
     {
         return None;
     }
-    let (table, entry_size, count) =
-        (read_integer(header, 32, 8)?, read_integer(header, 54, 2)?, read_integer(header, 56, 2)?);
+    let table = read_integer(header, 32, 8)?;
+    let entry_size = read_integer(header, 54, 2)?;
+    let count = read_integer(header, 56, 2)?;
     let mut end = table.checked_add(entry_size.checked_mul(count)?)?.max(64);
     for index in 0..count {
         let at = usize::try_from(table.checked_add(index * entry_size)?).ok()?;
-        let (kind, offset, length) = (
-            read_integer(header, at, 4)?,
-            read_integer(header, at + 8, 8)?,
-            read_integer(header, at + 32, 8)?,
-        );
+        let kind = read_integer(header, at, 4)?;
+        let offset = read_integer(header, at + 8, 8)?;
+        let length = read_integer(header, at + 32, 8)?;
         if kind == u64::from(LOAD) {
             end = end.max(offset.checked_add(length)?);
         }

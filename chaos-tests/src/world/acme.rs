@@ -124,7 +124,8 @@ impl AcmeServer {
         let day = |at: &&u64| **at + DAY_SECONDS * 1_000 > now;
         let today = self.placed.get(host)?.iter().filter(day).count();
         let terms = self.orders_while_limited.get(host).map(Vec::as_slice).unwrap_or_default();
-        let (orders_while_limited, leaders) = (terms.len(), BTreeSet::from_iter(terms).len());
+        let orders_while_limited = terms.len();
+        let leaders = BTreeSet::from_iter(terms).len();
         let is_exceeded =
             today > HOST_ORDERS_MAX || orders_while_limited > ORDERS_WHILE_LIMITED_MAX.max(leaders);
         is_exceeded
@@ -219,7 +220,8 @@ pub(super) fn is_secret(bytes: &[u8]) -> bool {
 
 /// The challenge response that the CA expects.
 pub(super) fn challenge_response(host: &str, url: &str, by_tls: bool) -> ChallengeResponse {
-    let (token, text) = (format!("{url}/{by_tls}"), format!("answer for {url}"));
+    let token = format!("{url}/{by_tls}");
+    let text = format!("answer for {url}");
     ChallengeResponse { host: host.to_owned(), token, text, by_tls }
 }
 

@@ -45,7 +45,8 @@ impl World {
         if state.cluster()?.settings.acme.is_none() {
             return Some("no ACME server is configured".into());
         }
-        let (now, user_hosts) = (Timestamp(self.now).max(state.cluster_time()), user_managed_hosts(state));
+        let now = Timestamp(self.now).max(state.cluster_time());
+        let user_hosts = user_managed_hosts(state);
         let due = certificates::due_work(state, &user_hosts, now, Duration::ZERO);
         let is_soon = due.next.is_some_and(|next| next.since(now) < IDLE_HORIZON);
         if is_soon || !due.hosts_to_order.is_empty() || !due.hosts_to_delete.is_empty() {

@@ -62,12 +62,15 @@ impl World {
 
     /// Reads the time on a manager.
     pub(super) fn read_clock(&mut self, m: MachineIndex) -> ClockReading {
-        let (now, wall, is_monotonic) = (self.now, self.wall_clock(m), self.is_monotonic());
+        let now = self.now;
+        let wall = self.wall_clock(m);
+        let is_monotonic = self.is_monotonic();
         let machine = &mut self.machines[m];
         let Some(replica) = machine.replica.as_ref().filter(|_| is_monotonic) else {
             return ClockReading::Wall(wall);
         };
-        let (cluster_time, clock) = (replica.state.cluster_time(), &mut machine.clock);
+        let cluster_time = replica.state.cluster_time();
+        let clock = &mut machine.clock;
         let can_go_back = clock.is_synchronized && replica.state.feature_level() >= level::CLOCK_CORRECTION;
         let is_synchronized: &dyn Fn() -> bool = &|| can_go_back;
         let status =
@@ -80,7 +83,9 @@ impl World {
 
     /// Records a leader's own clock with its heartbeats, and returns the cluster time.
     pub(super) fn record_leader_clock(&mut self, m: MachineIndex) -> Option<Timestamp> {
-        let (now, wall, reading) = (self.now, WallTime(self.wall_clock(m)), self.read_clock(m));
+        let now = self.now;
+        let wall = WallTime(self.wall_clock(m));
+        let reading = self.read_clock(m);
         let machine = &mut self.machines[m];
         let at = reading.proposal_time(&machine.replica.as_ref()?.state);
         let remembered = machine.clock.remembered.map(|(then, time)| WallTime(time.0 + now - then));
@@ -130,7 +135,8 @@ impl World {
     pub(super) fn set_clock(&mut self) {
         let leader = self.log.leader;
         let Some(rng) = self.clocks.as_mut().filter(|_| !self.faults_stopped) else { return };
-        let (delay, offset) = (rng.between(2_000, 15_000), random_offset(rng));
+        let delay = rng.between(2_000, 15_000);
+        let offset = random_offset(rng);
         let any = rng.below(self.machines.len() as u64) as usize;
         let m = leader.filter(|_| rng.percent(50)).unwrap_or(any);
         self.schedule(delay, Event::Clock);
@@ -141,15 +147,18 @@ impl World {
         self.note(|| format!("the clock of m{m} is set, and is {} h ahead", offset / HOUR));
         let machine = &mut self.machines[m];
         // The kernel no longer trusts a clock that was set by hand.
-        (machine.clock_offset, machine.clock.is_synchronized) = (offset, false);
+        machine.clock_offset = offset;
+        machine.clock.is_synchronized = false;
     }
 
     /// Starts a machine's clock, which may be wrong until NTP corrects it.
     pub(super) fn start_clock(&mut self, m: MachineIndex) {
-        let (up_since, power) = (self.now, self.machines[m].outages);
+        let up_since = self.now;
+        let power = self.machines[m].outages;
         self.machines[m].clock = Clock { up_since, is_synchronized: self.faults_stopped, ..Clock::default() };
         let Some(rng) = self.clocks.as_mut().filter(|_| !self.faults_stopped) else { return };
-        let (offset, ntp_delay) = (random_offset(rng), rng.between(3_000, 60_000));
+        let offset = random_offset(rng);
+        let ntp_delay = rng.between(3_000, 60_000);
         self.note(|| format!("m{m} starts with a clock that is {} h ahead", offset / HOUR));
         self.machines[m].clock_offset = offset;
         self.schedule(ntp_delay, Event::TimeServer { m, power });
@@ -159,7 +168,8 @@ impl World {
     pub(super) fn correct_clock(&mut self, m: MachineIndex, power_cycle: u64) {
         let machine = &mut self.machines[m];
         if machine.outages == power_cycle {
-            (machine.clock_offset, machine.clock.is_synchronized) = (0, true);
+            machine.clock_offset = 0;
+            machine.clock.is_synchronized = true;
             self.note(|| format!("NTP corrects the clock of m{m}"));
         }
     }

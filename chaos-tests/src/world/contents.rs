@@ -30,7 +30,8 @@ impl World {
                     self.log.committed_state.contents().filter(|content| !content.is_certificate());
                 let existing: Vec<_> = existing.collect();
                 let Some(content) = rng.pick(&existing) else { return false };
-                let (kind, content) = (content.kind, content.name.clone());
+                let kind = content.kind;
+                let content = content.name.clone();
                 self.request(Request::RemoveContent { kind, content }, None);
             }
             12..=17 => {
@@ -51,7 +52,8 @@ impl World {
 
     /// Attaches some of the existing secrets and configs to a service.
     fn choose_files(&self, rng: &mut Rng, spec: &mut ServiceSpec) {
-        let (mut secrets, mut configs) = (Vec::new(), Vec::new());
+        let mut secrets = Vec::new();
+        let mut configs = Vec::new();
         for content in self.log.committed_state.contents().filter(|content| !content.is_certificate()) {
             let on_change = match rng.below(3) {
                 0 => OnChange::Restart,
@@ -66,7 +68,8 @@ impl World {
             }
         }
         let options = &mut Arc::make_mut(&mut spec.task).containers[0].options;
-        (options.secrets, options.configs) = (secrets, configs);
+        options.secrets = secrets;
+        options.configs = configs;
     }
 
     /// References an uploaded payload from a new or existing secret, config or credential.

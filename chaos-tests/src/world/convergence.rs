@@ -38,7 +38,8 @@ impl World {
 
     /// Why the cluster has not converged yet, if it has not.
     fn divergence(&self) -> Option<(&'static Invariant, String)> {
-        let (actual_containers, failing_services) = (self.actual_containers(), self.failing_services());
+        let actual_containers = self.actual_containers();
+        let failing_services = self.failing_services();
         let view = ClusterView {
             state: &self.log.committed_state,
             containers: &actual_containers,
@@ -136,8 +137,10 @@ impl World {
 
     /// Checks that the cluster converges after faults stop, and then writes nothing.
     pub(super) fn converge(&mut self) {
-        let (mut deadline, mut powered_off_ms) = (self.convergence_deadline(), self.powered_off_ms);
-        let (mut stable_seconds, mut extension) = (0, 0);
+        let mut deadline = self.convergence_deadline();
+        let mut powered_off_ms = self.powered_off_ms;
+        let mut stable_seconds = 0;
+        let mut extension = 0;
         let mut entries = self.log.entries.len();
         while self.violation.is_none() && stable_seconds < self.quiet_seconds() {
             let cluster_time = self.log.committed_state.cluster_time();

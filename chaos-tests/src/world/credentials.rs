@@ -85,7 +85,8 @@ impl Roots {
 impl Credentials {
     /// A certificate that a manager of this cluster issues at `now`.
     pub(super) fn issue(serial: u64, cluster: &Cluster, now: u64) -> Self {
-        let (signer, now) = (cluster.signing_ca(), now / 1000);
+        let signer = cluster.signing_ca();
+        let now = now / 1000;
         let trusted = std::iter::once(cluster.ca_cert_pem.as_str()).chain(cluster.extra_trusted_roots());
         Self {
             serial,
@@ -138,7 +139,8 @@ impl World {
 
     /// Issues the first certificate of a machine that joins or bootstraps the cluster.
     pub(super) fn issue_first_certificate(&mut self, m: MachineIndex, issuer: MachineIndex) {
-        let (serial, now) = (self.next_serial(), self.wall_clock(issuer));
+        let serial = self.next_serial();
+        let now = self.wall_clock(issuer);
         let Some(cluster) = self.log.committed_state.cluster() else { return };
         self.machines[m].credentials = Some(Credentials::issue(serial, cluster, now));
     }
@@ -149,7 +151,8 @@ impl World {
         if from == to {
             return true;
         }
-        let (dialer, listener) = (&self.machines[from], &self.machines[to]);
+        let dialer = &self.machines[from];
+        let listener = &self.machines[to];
         let frozen = dialer.frozen_dialer.as_ref().filter(|_| line == ConnectionKind::Log);
         let Some(caller) = frozen.or(dialer.credentials.as_ref()) else { return false };
         let Some(server_credentials) = listener.credentials.as_ref() else { return false };
@@ -211,15 +214,16 @@ impl World {
         let machine = &self.machines[m];
         let Some(credentials) = machine.credentials.as_ref() else { return };
         if machine.agent.wanted_root.as_ref().is_some_and(|root| *root != digest(&credentials.issuer)) {
-            let (boot, delay) = (machine.boot, 5 + credentials.serial % 20);
+            let boot = machine.boot;
+            let delay = 5 + credentials.serial % 20;
             self.schedule(delay, Event::Renew { m, boot });
         }
     }
 
     fn report_certificate(&mut self, m: MachineIndex) {
         let Some(credentials) = self.machines[m].credentials.as_ref() else { return };
-        let (trusts, issuer) =
-            (credentials.trusted.iter().map(|root| digest(root)).collect(), digest(&credentials.issuer));
+        let trusts = credentials.trusted.iter().map(|root| digest(root)).collect();
+        let issuer = digest(&credentials.issuer);
         self.report_to_leader(m, NodeMessage::CertificateReport { trusts, issuer });
     }
 
@@ -233,7 +237,8 @@ impl World {
         let Some((leader, cluster)) = self.issuer_for(m, node) else {
             return self.schedule(RETRY_DELAY, Event::Renew { m, boot });
         };
-        let (serial, now) = (self.next_serial(), self.wall_clock(leader));
+        let serial = self.next_serial();
+        let now = self.wall_clock(leader);
         let trusted = self.machines[m].credentials.take().map(|old| old.trusted);
         let mut new = Credentials::issue(serial, &cluster, now);
         new.trusted = trusted.unwrap_or(new.trusted);
@@ -274,8 +279,8 @@ impl World {
         // A later renewal needs no event: by then the run has ended, or the whole cluster was powered off and its
         // daemons restart.
         if due < Duration::from_secs(3600) {
-            let (boot, delay) =
-                (machine.boot, u64::try_from(due.as_millis()).unwrap_or(delay_min).max(delay_min));
+            let boot = machine.boot;
+            let delay = u64::try_from(due.as_millis()).unwrap_or(delay_min).max(delay_min);
             self.schedule(delay, Event::Renew { m, boot });
         }
     }

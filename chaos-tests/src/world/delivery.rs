@@ -47,7 +47,8 @@ impl World {
     /// Adds the stack to one run in eight.
     pub(super) fn start_delivery(&mut self) {
         if self.seed % 8 == 6 && self.options.operations && self.options.injected_bug.is_none() {
-            (self.delivery.rng, self.delivery.rate) = (Rng::new(self.seed ^ 0x00ca_9a41), 100);
+            self.delivery.rng = Rng::new(self.seed ^ 0x00ca_9a41);
+            self.delivery.rate = 100;
             self.push_commit("steady:good");
             self.schedule(40, Event::Delivery);
         }
@@ -88,7 +89,8 @@ impl World {
         let change = |action| Request::ChangeSync { name: STACK.into(), action };
         let Some(sync) = state.sync(STACK) else {
             if state.feature_level() == level::LATEST {
-                let (deadline, drift_grace) = (TICK * 60, TICK * 10);
+                let deadline = TICK * 60;
+                let drift_grace = TICK * 10;
                 let spec =
                     Box::new(SyncSpec { deadline, drift_grace, ..SyncSpec::new("https://git.test/app.git") });
                 let add =
@@ -121,7 +123,8 @@ impl World {
     }
 
     fn push_commit(&mut self, image: &str) {
-        let (number, rng) = (self.next_id(), &mut self.delivery.rng);
+        let number = self.next_id();
+        let rng = &mut self.delivery.rng;
         let mut web = ServiceSpec::new(WEB, 2, ContainerSpec::new(format!("{image}{number}")));
         web.endpoint.http.extend("app.test".parse());
         let canary = CanaryConfig { weight: 20, duration: TICK * 8, ..CanaryConfig::default() };
@@ -129,7 +132,8 @@ impl World {
         let mut db = ServiceSpec::new("app_db", 2, ContainerSpec::new(format!("steady:{}", rng.below(2))));
         db.strategy = Some(RolloutStrategy { ordering: Some(SlotOrdering::default()), ..Default::default() });
         let declare = |mut spec: ServiceSpec| {
-            (spec.update.progress_deadline, spec.rollback.progress_deadline) = (TICK * 30, TICK * 30);
+            spec.update.progress_deadline = TICK * 30;
+            spec.rollback.progress_deadline = TICK * 30;
             DeclaredService { spec, fields: field_names().map(Into::into).collect(), networks: Vec::new() }
         };
         let policy =
@@ -175,7 +179,8 @@ impl World {
     fn decide_delivery(&mut self, m: MachineIndex, service: Option<&Service>) -> Option<()> {
         self.machines[m].leadership.as_ref().filter(|it| it.is_ready && self.is_running(m))?;
         let state = self.machines[m].replica.as_ref()?.state.clone();
-        let (wall, now) = (self.wall_time(m), self.read_clock(m).proposal_time(&state));
+        let wall = self.wall_time(m);
+        let now = self.read_clock(m).proposal_time(&state);
         let leadership = self.machines[m].leadership.as_mut()?;
         let LoadMemory { reports, autoscaler } = &mut leadership.load;
         for (index, node) in leadership.sessions.keys().enumerate() {
@@ -202,7 +207,9 @@ impl Delivery {
     /// The report of a gateway that gets all requests, or none.
     fn report(&self, service: &Service, has_clients: bool) -> LoadReport {
         let (started, total) = if has_clients { (self.rate, self.traffic.1) } else { Default::default() };
-        let (service, idle_for, last_client) = (service.id, Duration::ZERO, String::new());
+        let service = service.id;
+        let idle_for = Duration::ZERO;
+        let last_client = String::new();
         LoadReport {
             requests: vec![RequestLoad {
                 service,
@@ -228,7 +235,8 @@ mod tests {
     fn a_bad_commit_is_rejected_and_the_service_grows_whenever_the_leader_dies() {
         for delay in [0, 700, 1_400, 2_100, 2_800] {
             let mut world = World::new(6, Options { faults: false, ..Options::default() });
-            (world.faults_stopped, world.operator.level) = (true, level::LATEST);
+            world.faults_stopped = true;
+            world.operator.level = level::LATEST;
             world.bootstrap_with(3, 0);
             world.run_for(5_000);
             world.start_delivery();

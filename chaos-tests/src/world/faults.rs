@@ -147,8 +147,8 @@ impl World {
             Fault::Exit => {
                 let running = self.running();
                 if let Some((m, task)) = self.rng.pick(&running) {
-                    let (power_cycle, code) =
-                        (self.machines[m].outages, self.rng.pick(&[0, 1, 137]).unwrap_or(1));
+                    let power_cycle = self.machines[m].outages;
+                    let code = self.rng.pick(&[0, 1, 137]).unwrap_or(1);
                     self.exit(m, power_cycle, task, code);
                 }
             }

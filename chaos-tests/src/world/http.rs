@@ -53,7 +53,8 @@ impl World {
     /// Makes the user's next change.
     pub(super) fn change_http(&mut self) {
         let Some(http) = self.http.as_mut() else { return };
-        let (delay, mut rng) = (http.rng.between(300, 5_000), Rng::new(http.rng.next()));
+        let delay = http.rng.between(300, 5_000);
+        let mut rng = Rng::new(http.rng.next());
         if self.faults_stopped {
             return;
         }
@@ -110,7 +111,8 @@ impl World {
     /// Uploads the DNS provider token if one is needed. [`Self::import`] makes it a secret. `false` if there is nothing
     /// to do.
     fn upload_dns_token(&mut self) -> bool {
-        let (state, (bytes, name)) = (&self.log.committed_state, TOKEN);
+        let state = &self.log.committed_state;
+        let (bytes, name) = TOKEN;
         let is_wanted = self.http.as_ref().is_some_and(|http| http.has_dns_provider)
             && state.feature_level() >= level::ACME_CERTIFICATES
             && state.content_by_name(ContentKind::Secret, name).is_none();
@@ -132,10 +134,12 @@ impl World {
 
     /// The follow-up request after uploading an imported certificate or the token; `None` for other payloads.
     pub(super) fn import(&self, payload: PayloadId) -> Option<Request> {
-        let (bytes, (token, name)) = (&self.log.committed_state.payload(payload)?.bytes.0, TOKEN);
+        let bytes = &self.log.committed_state.payload(payload)?.bytes.0;
+        let (token, name) = TOKEN;
         if **bytes == *token.as_bytes() {
             let labels = Labels::from([(SOLVER_LABEL.to_owned(), "cloudflare".to_owned())]);
-            let (kind, name) = (ContentKind::Secret, name.to_owned());
+            let kind = ContentKind::Secret;
+            let name = name.to_owned();
             let secret = ContentSpec { kind, name, labels, template: false, payload };
             return Some(Request::CreateContent(secret));
         }

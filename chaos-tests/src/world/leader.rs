@@ -123,7 +123,8 @@ impl World {
             return;
         }
         self.apply(m, committed);
-        let (clock, offset) = (self.read_clock(m), self.offset(m));
+        let clock = self.read_clock(m);
+        let offset = self.offset(m);
         let machine = &mut self.machines[m];
         let (Some(leadership), Some(replica)) = (machine.leadership.as_mut(), machine.replica.as_ref())
         else {
@@ -162,12 +163,13 @@ impl World {
 
     /// Schedules the leader's next reconcile pass, because its state has changed or a node is responsive again.
     pub(super) fn schedule_reconcile(&mut self, m: MachineIndex) {
-        let (reconcile_delay, push) = (self.rng.below(3), self.rng.between(1, 15));
+        let reconcile_delay = self.rng.below(3);
+        let push = self.rng.between(1, 15);
         let now = self.now;
         let Some(leadership) = self.machines[m].leadership.as_mut() else { return };
         let term = leadership.term;
-        let (reconciling, pushing) =
-            (leadership.reconciling, std::mem::replace(&mut leadership.pushing, true));
+        let reconciling = leadership.reconciling;
+        let pushing = std::mem::replace(&mut leadership.pushing, true);
         if !reconciling {
             leadership.pass += 1;
             leadership.due = now + reconcile_delay;
@@ -180,7 +182,9 @@ impl World {
     }
 
     pub(super) fn reconcile(&mut self, m: MachineIndex, term: u64, pass: u64) {
-        let (now, clock, offset) = (self.now, self.read_clock(m), self.offset(m));
+        let now = self.now;
+        let clock = self.read_clock(m);
+        let offset = self.offset(m);
         self.record_leader_clock(m);
         let has_recent_quorum = self.has_recent_quorum(m, term);
         let voters: Vec<NodeId> =
@@ -252,7 +256,8 @@ impl World {
         // An injected bug has dropped the whole plan. Empty entries would make the leader spin.
         if proposal.changes.is_empty() {
             const RETRY_MS: u64 = 250;
-            (leadership.pass, leadership.due) = (pass + 1, now + RETRY_MS);
+            leadership.pass = pass + 1;
+            leadership.due = now + RETRY_MS;
             return self.schedule(RETRY_MS, Event::Reconcile { m, term, pass: pass + 1 });
         }
         leadership.reconciling = true;
@@ -362,7 +367,8 @@ impl World {
     fn open_session(&mut self, m: MachineIndex, stream: u64, node: NodeId, tries: u32) {
         let Some(peer) = self.streams.get(&stream).map(|stream| stream.node) else { return };
         let clock = self.read_clock(m);
-        let (hostname, addr) = (self.machines[peer].name.clone(), self.machines[peer].addr.clone());
+        let hostname = self.machines[peer].name.clone();
+        let addr = self.machines[peer].addr.clone();
         let description: Description = self.machines[peer].description.clone();
         let Some(replica) = self.machines[m].replica.as_ref() else { return };
         let at = clock.proposal_time(&replica.state);
@@ -408,7 +414,8 @@ impl World {
 
     /// Whether a quorum has recently confirmed this leader.
     fn has_recent_quorum(&mut self, m: MachineIndex, term: u64) -> bool {
-        let (now, is_confirmed) = (self.now, self.is_confirmed_leader(m, term));
+        let now = self.now;
+        let is_confirmed = self.is_confirmed_leader(m, term);
         let Some(leadership) = self.machines[m].leadership.as_mut() else { return false };
         if is_confirmed {
             leadership.quorum_at = now;
@@ -487,7 +494,8 @@ impl World {
 
     /// Records a node's progress while a root is replaced.
     fn record_certificate_report(&mut self, m: MachineIndex, node: NodeId) {
-        let (clock, machine) = (self.read_clock(m), &self.machines[m]);
+        let clock = self.read_clock(m);
+        let machine = &self.machines[m];
         let (Some(leadership), Some(replica)) = (machine.leadership.as_ref(), machine.replica.as_ref())
         else {
             return;
@@ -505,17 +513,20 @@ impl World {
     }
 
     pub(super) fn propose_reports(&mut self, m: MachineIndex, term: u64) {
-        let (clock, should_duplicate) = (self.read_clock(m), self.rng.percent(2) && !self.faults_stopped);
+        let clock = self.read_clock(m);
+        let should_duplicate = self.rng.percent(2) && !self.faults_stopped;
         let Some(leadership) = self.leadership(m, term) else { return };
         let reports = std::mem::take(&mut leadership.reports);
         let Some(replica) = self.machines[m].replica.as_ref() else { return };
-        let (state, at) = (&replica.state, clock.proposal_time(&replica.state));
+        let state = &replica.state;
+        let at = clock.proposal_time(&replica.state);
         let update = reports.values().map(|report| report.clone().downgrade_to_level(state.feature_level()));
         let mut update: Vec<Report> =
             update.filter(|report| is_change(state, report) || should_duplicate).collect();
         if self.options.injected_bug == Some(InjectedBug::RunsTooSoon) {
             for report in update.iter_mut().filter(|report| report.observed == Observed::Starting) {
-                (report.observed, report.health) = (Observed::Running, Health::Healthy);
+                report.observed = Observed::Running;
+                report.health = Health::Healthy;
             }
         }
         let changes: Vec<Change> = update.into_iter().map(Change::Report).collect();

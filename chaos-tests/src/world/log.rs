@@ -174,7 +174,8 @@ impl World {
             let Some(replica) = self.machines[m].replica.as_mut() else { continue };
             replica.leader = Some(leader);
             if replica.applied < len && m != leader {
-                let (delay, boot) = (self.rng.between(1, 40), self.machines[m].boot);
+                let delay = self.rng.between(1, 40);
+                let boot = self.machines[m].boot;
                 self.schedule(delay, Event::Deliver { m, boot, upto: len });
             }
         }
@@ -205,11 +206,13 @@ impl World {
         let lost = self.log.tail.len() - carried;
         self.log.tail.truncate(carried);
         for pending in &mut self.log.tail {
-            (pending.ticket, pending.holders) = (0, BTreeSet::from([winner]));
+            pending.ticket = 0;
+            pending.holders = BTreeSet::from([winner]);
         }
         self.note(|| format!("m{winner} leads term {term}; {carried} entries kept, {lost} lost"));
         self.log.leader = Some(winner);
-        (self.log.lease_from, self.log.election_at) = (self.now, None);
+        self.log.lease_from = self.now;
+        self.log.election_at = None;
         if self.machines[winner].leadership.is_some() {
             self.step_down(winner);
         }
@@ -236,7 +239,8 @@ impl World {
             return;
         }
         let idle = self.log.tail.is_empty();
-        let (proposal, holders) = (Arc::new(proposal), BTreeSet::from([m]));
+        let proposal = Arc::new(proposal);
+        let holders = BTreeSet::from([m]);
         self.log.tail.push_back(Pending { proposal, ticket: number, holders, planned_at });
         if idle {
             let delay = self.rng.between(1, 6);
@@ -249,7 +253,8 @@ impl World {
             return;
         }
         let group = self.reachable_voters(m);
-        let (quorum, voter_count) = (self.quorum(), self.log.voters.len());
+        let quorum = self.quorum();
+        let voter_count = self.log.voters.len();
         while let Some(front) = self.log.tail.front() {
             let acknowledged = group.iter().filter(|voter| front.holders.contains(voter)).count();
             if acknowledged < quorum.min(voter_count) {
@@ -479,7 +484,8 @@ impl World {
             return false;
         };
         let state = State::restore(replica.state.snapshot());
-        let (applied, states_match) = (replica.applied, state == replica.state);
+        let applied = replica.applied;
+        let states_match = state == replica.state;
         self.note(|| format!("m{m} becomes Raft member {member_id}"));
         self.machines[m].replica = Some(Replica { state, applied, persisted: applied, leader: Some(leader) });
         self.log.voters.insert(member_id, m);

@@ -248,7 +248,9 @@ pub(super) enum ManagerMessage {
 
 impl Machine {
     pub(super) fn new(number: MachineIndex, capacity: Resources) -> Self {
-        let (os, arch, level) = ("linux".into(), "x86_64".into(), level::LATEST);
+        let os = "linux".into();
+        let arch = "x86_64".into();
+        let level = level::LATEST;
         let names = |names: [&str; 2]| GenericResource::Named(names.map(str::to_owned).into());
         let generic = match number % 4 {
             0 => GenericResources::from([("gpu".to_owned(), GenericResource::Count(2))]),
@@ -339,13 +341,15 @@ impl World {
         machine.boot += 1;
         machine.frozen_dialer = None;
         machine.description.shutting_down = false;
-        (machine.clock.last_reported, machine.clock.remembered) = (None, None);
+        machine.clock.last_reported = None;
+        machine.clock.remembered = None;
         let Some(node) = machine.node else { return };
         let observations =
             machine.containers.iter().map(|(task, container)| (*task, container.observation())).collect();
         let known_managers = std::mem::take(&mut machine.agent.known_managers);
         machine.agent = Agent::new(node, observations, known_managers);
-        let (boot, is_leaving) = (machine.boot, machine.leaving);
+        let boot = machine.boot;
+        let is_leaving = machine.leaving;
         let runs: Vec<TaskId> = machine
             .containers
             .iter()
@@ -431,8 +435,10 @@ impl World {
             self.machines[m].agent.leader = None;
             return self.schedule(wait, Event::FindLeader { m, boot, tries: tries + 1 });
         }
-        let (stream, now) = (self.next_id(), self.now);
-        let (up, down) = (VecDeque::new(), VecDeque::new());
+        let stream = self.next_id();
+        let now = self.now;
+        let up = VecDeque::new();
+        let down = VecDeque::new();
         self.streams.insert(stream, Stream { node: m, boot, manager, up, down });
         self.machines[m].agent.link = Link::Opening { stream, since: now };
         self.send_to_manager(stream, NodeMessage::Hello);
@@ -449,7 +455,8 @@ impl World {
         if forget {
             agent.leader = None;
         }
-        let (wait, tries) = (self.rng.between(30, 80), self.rng.below(8));
+        let wait = self.rng.between(30, 80);
+        let tries = self.rng.below(8);
         self.schedule(wait, Event::FindLeader { m, boot, tries });
     }
 
@@ -495,7 +502,8 @@ impl World {
     }
 
     fn lease(&mut self, m: MachineIndex, task: TaskId, until: u64) {
-        let (uptime, machine) = (self.uptime(m), &mut self.machines[m]);
+        let uptime = self.uptime(m);
+        let machine = &mut self.machines[m];
         let Some(container) = machine.containers.get_mut(&task).filter(|container| container.is_running())
         else {
             return;
@@ -568,7 +576,9 @@ impl World {
     pub(super) fn flush(&mut self, stream: u64, up: bool) {
         loop {
             let Some(open) = self.streams.get(&stream) else { return };
-            let (node, manager, boot) = (open.node, open.manager, open.boot);
+            let node = open.node;
+            let manager = open.manager;
+            let boot = open.boot;
             let (from, to) = if up { (node, manager) } else { (manager, node) };
             let at = if up { open.up.front().map(|front| front.0) } else { open.down.front().map(|f| f.0) };
             match at {
@@ -762,7 +772,8 @@ impl World {
                     let lease = task.spec.is_fenced().then_some(0);
                     let health_changes_at = u64::MAX;
                     let was_healthy = !image.is_probed();
-                    let (state, files) = (ContainerState::Created, task.spec.payload_ids().collect());
+                    let state = ContainerState::Created;
+                    let files = task.spec.payload_ids().collect();
                     let new = Container {
                         image,
                         state,
@@ -799,7 +810,8 @@ impl World {
                     exited("")
                 }
                 Some(ContainerState::Running) => {
-                    let (wait, power) = (self.rng.between(20, 2_500).min(grace), machine.outages);
+                    let wait = self.rng.between(20, 2_500).min(grace);
+                    let power = machine.outages;
                     self.schedule(wait, Event::Exit { m, power, task, code: 143 });
                     None
                 }
@@ -818,14 +830,16 @@ impl World {
 
     fn start(&mut self, m: MachineIndex, task: TaskId) -> Option<Observation> {
         self.count_start(m, task);
-        let (boot, power) = (self.machines[m].boot, self.machines[m].outages);
+        let boot = self.machines[m].boot;
+        let power = self.machines[m].outages;
         let container = self.machines[m].containers.get_mut(&task)?;
         if container.image == Image::Unstartable {
             container.state = ContainerState::Exited(127);
             return Some(Observation::Ended { exit_code: Some(127), error: "no such program".into() });
         }
         container.state = ContainerState::Running;
-        let (image, leased) = (container.image, container.lease.is_some());
+        let image = container.image;
+        let leased = container.lease.is_some();
         let started = container.started();
         self.note(|| format!("m{m} runs {task}"));
         if leased {
@@ -860,7 +874,9 @@ impl World {
     }
 
     pub(super) fn probe(&mut self, m: MachineIndex, boot: u64, task: TaskId) {
-        let (now, faults_stopped, succeeds) = (self.now, self.faults_stopped, self.rng.percent(60));
+        let now = self.now;
+        let faults_stopped = self.faults_stopped;
+        let succeeds = self.rng.percent(60);
         let machine = &mut self.machines[m];
         let container = machine.containers.get_mut(&task).filter(|container| container.is_running());
         let Some(container) = container.filter(|_| machine.boot == boot) else { return };
@@ -921,7 +937,8 @@ impl World {
             return;
         }
         container.state = ContainerState::Exited(code);
-        let (observation, boot) = (container.observation(), machine.boot);
+        let observation = container.observation();
+        let boot = machine.boot;
         self.note(|| format!("{task} on m{m} exits with {code}"));
         let delay = self.rng.between(1, 20);
         self.schedule(delay, Event::Observe { m, boot, task, observation });

@@ -505,7 +505,8 @@ impl World {
 
     /// Advances the simulation until an invariant is violated or `time` has elapsed.
     fn run_for(&mut self, time: u64) {
-        let (until, powered_off_ms) = (self.now + time, self.powered_off_ms);
+        let until = self.now + time;
+        let powered_off_ms = self.powered_off_ms;
         // The time in which all machines were off does not count.
         let end = |world: &Self| until + world.powered_off_ms - powered_off_ms;
         while self.violation.is_none() {

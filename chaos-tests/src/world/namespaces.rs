@@ -17,7 +17,8 @@ impl World {
         }
         let mut rng = super::rng::Rng::new(self.request_rng().below(u64::MAX));
         if rng.percent(40) {
-            let (priority, preempts) = (rng.below(3) as u32 * 50, rng.percent(80));
+            let priority = rng.below(3) as u32 * 50;
+            let preempts = rng.percent(80);
             spec.scheduling = Some(Scheduling { priority, preempts, max_disrupted: 0 });
         }
         if !self.log.committed_state.has_namespace(NAMESPACE) {

@@ -156,7 +156,8 @@ impl World {
         };
         let all_machines: Vec<MachineIndex> = members.iter().map(|(m, _)| *m).collect();
         let rng = &mut self.operator.rng;
-        let (any, worker) = (rng.pick(&all_machines).unwrap_or(0), rng.pick(&workers));
+        let any = rng.pick(&all_machines).unwrap_or(0);
+        let worker = rng.pick(&workers);
         let roll = rng.below(100);
         let drain_then = |m, next_steps: &[Step]| {
             let drained = [Step::Availability(m, Availability::Drain)];
@@ -221,7 +222,8 @@ impl World {
                 active.request = Some(self.numbered_request(request, Some(m)));
             }
             Step::Renew(m) => {
-                (active.serial, active.boot) = (serial(self, m), self.machines[m].boot);
+                active.serial = serial(self, m);
+                active.boot = self.machines[m].boot;
                 self.schedule(1, Event::Renew { m, boot: active.boot });
             }
             Step::Holiday => {
@@ -307,7 +309,8 @@ impl World {
         let queue = std::mem::take(&mut self.queue);
         self.queue =
             queue.into_iter().map(|((at, number), event)| ((at + duration, number), event)).collect();
-        (self.now, self.powered_off_ms) = (self.now + duration, self.powered_off_ms + duration);
+        self.now += duration;
+        self.powered_off_ms += duration;
     }
 
     /// Ensures that there are three managers.
@@ -316,7 +319,8 @@ impl World {
         let managers = members.iter().filter(|(_, node)| node.role == Role::Manager).count();
         let workers = members.into_iter().filter(|(_, node)| node.role == Role::Worker);
         for (_, node) in workers.take(3_usize.saturating_sub(managers)) {
-            let (node, role) = (node.id.to_string(), Some(Role::Manager));
+            let node = node.id.to_string();
+            let role = Some(Role::Manager);
             self.request(Request::UpdateNode(NodeUpdate { node, role, ..NodeUpdate::default() }), None);
         }
     }

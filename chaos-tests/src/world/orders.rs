@@ -75,7 +75,8 @@ impl World {
         let machine = &self.machines[m];
         let leadership = machine.leadership.as_ref().filter(|leadership| leadership.is_ready);
         let (Some(leadership), Some(replica)) = (leadership, machine.replica.as_ref()) else { return };
-        let (term, state) = (leadership.term, replica.state.clone());
+        let term = leadership.term;
+        let state = replica.state.clone();
         let now = clock.proposal_time(&state);
         let ignores_backoff = self.options.injected_bug == Some(InjectedBug::IgnoresPauses);
         let due = certificates::due_work(
@@ -173,7 +174,8 @@ impl World {
             Step::Check { response, .. } => self.gateways(response),
             _ => Vec::new(),
         };
-        let (now, faults_stopped) = (self.now, self.faults_stopped);
+        let now = self.now;
+        let faults_stopped = self.faults_stopped;
         let resumes = self.options.injected_bug != Some(InjectedBug::OrdersAnew);
         let record = state.certificate(host).map(|record| HostCertificate::clone(record));
         let record = record.unwrap_or_else(|| HostCertificate::new(host));
@@ -262,7 +264,8 @@ impl World {
             ),
             Step::Forget => match record.secret.filter(|secret| state.content(*secret).is_some()) {
                 Some(secret) => {
-                    let (kind, content) = (ContentKind::Secret, secret.to_string());
+                    let kind = ContentKind::Secret;
+                    let content = secret.to_string();
                     let (changes, _) = admit(state, &Request::RemoveContent { kind, content }, at)?;
                     StepResult::Wrote(changes, Some(Step::Forget))
                 }

@@ -102,7 +102,8 @@ fn numbers(list: &str) -> Result<BTreeSet<u32>, String> {
     for part in list.split(',') {
         let (first, last) = part.split_once('-').unwrap_or((part, part));
         let bad = || format!("`{part}` is neither a number nor a range such as 3-7");
-        let (first, last): (u32, u32) = (first.parse().map_err(|_| bad())?, last.parse().map_err(|_| bad())?);
+        let first: u32 = first.parse().map_err(|_| bad())?;
+        let last: u32 = last.parse().map_err(|_| bad())?;
         if last < first || (last - first) as usize >= SKIPPED_MAX - all.len() {
             return Err(bad());
         }

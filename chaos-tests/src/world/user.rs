@@ -138,7 +138,8 @@ impl World {
     pub(super) fn send_request(&mut self, number: u64) {
         let Some(pending) = self.requests.get_mut(&number) else { return };
         pending.tries += 1;
-        let (mut request, tries) = (pending.request.clone(), pending.tries);
+        let mut request = pending.request.clone();
+        let tries = pending.tries;
         if tries > ATTEMPTS_MAX {
             self.requests.remove(&number);
             return;
@@ -283,9 +284,11 @@ impl World {
         match (roll, chosen, name) {
             (0..=24, _, _) | (_, None, _) | (_, _, None) => {
                 if services.len() < SERVICES_MAX {
-                    let (number, spec) = (self.next_id(), self.spec());
+                    let number = self.next_id();
+                    let spec = self.spec();
                     let name = format!("s{number}");
-                    let (networks, depends_on) = (self.networks(), dependencies(&state, number));
+                    let networks = self.networks();
+                    let depends_on = dependencies(&state, number);
                     let mut spec = ServiceSpec { name, depends_on, ..spec };
                     spec.endpoint.http = routes(&state, number);
                     self.choose_namespace_and_priority(&mut spec, &networks);
@@ -339,7 +342,8 @@ impl World {
         let mut spec = old.spec.clone();
         Arc::make_mut(&mut spec.task).containers[0].image = format!("unstartable:{}", self.rng.below(4));
         spec.update = UpdateConfig::default();
-        let (service, networks) = (spec.name.clone(), Vec::new());
+        let service = spec.name.clone();
+        let networks = Vec::new();
         self.request(Request::UpdateService { service, version: None, spec, networks }, None);
     }
 
@@ -470,10 +474,12 @@ impl World {
         let losses = [None, None, Some(OnNodeLoss::Fence), Some(OnNodeLoss::Fence), Some(OnNodeLoss::Wait)];
         task.on_node_loss = self.rng.pick(&losses).unwrap_or(None);
         if task.is_fenced() {
-            (update.order, rollback.order) = (UpdateOrder::StopFirst, UpdateOrder::StopFirst);
+            update.order = UpdateOrder::StopFirst;
+            rollback.order = UpdateOrder::StopFirst;
         }
         if mode.is_job() {
-            (update, rollback) = (UpdateConfig::default(), UpdateConfig::default());
+            update = UpdateConfig::default();
+            rollback = UpdateConfig::default();
             if task.restart.condition == RestartCondition::Any {
                 task.restart.condition = RestartCondition::OnFailure;
             }

@@ -48,7 +48,9 @@ impl Scenario {
     async fn run_steps(mut self, point: &str) -> Result<(), String> {
         self.world.bootstrap().await;
         self.write(20).await;
-        let (disks, triggered, mut rng) = (self.world.disks.clone(), self.triggered.clone(), Rng::new(3, 9));
+        let disks = self.world.disks.clone();
+        let triggered = self.triggered.clone();
+        let mut rng = Rng::new(3, 9);
         arm(point, move || {
             triggered.set(true);
             for disk in disks.lock().unwrap().values() {
@@ -218,7 +220,8 @@ impl Scenario {
             self.world.boot(*id).await;
         }
         self.triggered.set(false);
-        let (acknowledged, tried) = (self.acknowledged, self.tried);
+        let acknowledged = self.acknowledged;
+        let tried = self.tried;
         let back = timeout(TIMEOUT, async {
             loop {
                 for (log, view) in self.world.logs().into_values() {

@@ -200,7 +200,8 @@ impl Transport for SimTransport {
         Box::pin(async move {
             self.transmit(self.me, to.id.0, 0).await;
             let (peer, run) = self.network.reach(self.me, self.run, to.id.0)?;
-            let (here, there) = ((self.me, self.run), (to.id.0, run));
+            let here = (self.me, self.run);
+            let there = (to.id.0, run);
             let there_wire = self.network.wire(frames, [here, there], Bytes::len);
             let responses = peer.handle_append(arriving(there_wire));
             drop(peer);

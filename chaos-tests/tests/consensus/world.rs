@@ -241,7 +241,8 @@ impl World {
                 self.pause(300, 3000).await;
             }
             7 => {
-                let (from, to) = (self.random_manager(), self.random_manager());
+                let from = self.random_manager();
+                let to = self.random_manager();
                 self.record.note(format_args!("cut {from}>{to}"));
                 self.network.cut(from, to);
                 self.pause(500, 3000).await;
@@ -347,7 +348,8 @@ async fn watch(managers: Managers, record: Record) {
         let statuses: Vec<_> =
             managers.lock().unwrap().values().map(|manager| manager.log.status()).collect();
         for status in statuses {
-            let (id, term) = (status.id.0, status.term);
+            let id = status.id.0;
+            let term = status.term;
             record.note(format_args!("{id}: {:?} {term} {}", status.role, status.applied));
         }
     }

@@ -21,7 +21,8 @@ fn vm_options(base: &TempDir, name: &str, nodes: u8) -> Options {
 fn vms_reach_each_other_and_lose_unsynced_data() -> Result<()> {
     let Some(base) = lab_base() else { return Ok(()) };
     let lab = Lab::up(&vm_options(&base, "metal", 2))?;
-    let (directory, link) = (lab.directory().to_path_buf(), host_link_index(&lab)?);
+    let directory = lab.directory().to_path_buf();
+    let link = host_link_index(&lab)?;
     expect_reachable(&lab, "n1", "n2")?;
     expect_reachable_from_host(&lab, "n2")?;
     ensure!(lab.node("n1").reaches("n2", Duration::from_secs(5))?);

@@ -63,7 +63,8 @@ services:
                 && notes[0].contains("log driver `syslog` is not supported"),
             "{deployed:?}"
         );
-        let (plain, host) = (container_pid(cluster, "shop_plain")?, container_pid(cluster, "shop_host")?);
+        let plain = container_pid(cluster, "shop_plain")?;
+        let host = container_pid(cluster, "shop_host")?;
         let proc_path = |pid: i32, path: &str| PathBuf::from(format!("/proc/{pid}/{path}"));
         let daemon = crate::cluster::daemons(cluster, "n1")?[0];
         for namespace in ["ns/pid", "ns/ipc"] {
@@ -72,10 +73,8 @@ services:
             ensure!(host == node && plain != node, "{namespace}: {plain:?}, {host:?}, {node:?}");
         }
         let is_privileged = |pid| -> Result<[bool; 3]> {
-            let (status, mounts) = (
-                fs::read_to_string(proc_path(pid, "status"))?,
-                fs::read_to_string(proc_path(pid, "mounts"))?,
-            );
+            let status = fs::read_to_string(proc_path(pid, "status"))?;
+            let mounts = fs::read_to_string(proc_path(pid, "mounts"))?;
             let capabilities =
                 status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("CapEff:\t")?, 16).ok());
             let has_sys_admin = capabilities.is_some_and(|capabilities| capabilities & 1 << 21 != 0);

@@ -101,7 +101,9 @@ fn writes_continue_after_the_leader_dies() {
             let output = ["n1", "n2", "n3"].map(|node| cluster.rswarm(node, args));
             let [first, second, third] =
                 output.map(|result| result.map(|result| (result.code, result.stderr)));
-            let (first, second, third) = (first?, second?, third?);
+            let first = first?;
+            let second = second?;
+            let third = third?;
             ensure!(first.0 != 0 && !first.1.is_empty(), "{args:?} is rejected: {first:?}");
             ensure!(
                 first == second && second == third,
@@ -153,7 +155,8 @@ fn a_worker_loses_power_and_its_tasks_run_elsewhere() {
         ensure!(lost.len() == 2, "eight tasks on four nodes: {}", describe_tasks(&before));
         cluster.wait_for_port(&["n1", "n2", "n3", "n4"], 8080, 10)?;
 
-        let (stop, addresses) = (&AtomicBool::new(false), [cluster.address("n1")?, cluster.address("n2")?]);
+        let stop = &AtomicBool::new(false);
+        let addresses = [cluster.address("n1")?, cluster.address("n2")?];
         let (took, requests) = thread::scope(|scope| -> Result<_> {
             let clients: Vec<_> =
                 addresses.map(|to| scope.spawn(move || send_requests(to, stop))).into_iter().collect();

@@ -39,7 +39,8 @@ fn ids<'a>(tasks: impl IntoIterator<Item = &'a Task>) -> BTreeSet<String> {
 
 /// Sends requests continuously during `action`, and returns the tasks that served them. No request may fail.
 fn under_load(address: Ipv4Addr, port: u16, action: impl FnOnce() -> Result<()>) -> Result<BTreeSet<String>> {
-    let (is_done, seen) = (AtomicBool::new(false), Mutex::new(BTreeSet::new()));
+    let is_done = AtomicBool::new(false);
+    let seen = Mutex::new(BTreeSet::new());
     thread::scope(|scope| {
         let client = scope.spawn(|| {
             while !is_done.load(Ordering::Relaxed) {
@@ -71,7 +72,8 @@ fn an_unhealthy_task_is_replaced_and_the_others_stay() {
         let rendered = cluster.ok("n1", &["service", "inspect", "--pretty", "web"])?;
         ensure!(rendered.contains("http /healthz:80"), "{rendered}");
 
-        let (unhealthy, healthy) = (&before[0], &before[1]);
+        let unhealthy = &before[0];
+        let healthy = &before[1];
         let started_at = Instant::now();
         send_request(unhealthy, "/unhealthy")?;
         eventually("the unhealthy task gets no traffic", 10, || {
@@ -200,7 +202,8 @@ fn an_unready_task_gets_no_traffic_but_keeps_running() {
         let ready = ["--ready-http", "/healthz:80", "--ready-interval", "200ms", "--ready-retries", "2"];
         cluster.create("n1", "web", &[&["--replicas", "2", "--publish", "8080:80"][..], &ready].concat())?;
         let tasks = cluster.wait_for_replicas("n1", "web", 2, 1)?;
-        let (unready, other) = (&tasks[0], &tasks[1]);
+        let unready = &tasks[0];
+        let other = &tasks[1];
         let processes = [container(&unready.id)?, container(&other.id)?];
         under_load(cluster.address("n1")?, 8080, || {
             send_request(unready, "/unhealthy")?;
@@ -240,7 +243,8 @@ fn the_image_health_check_runs_unless_the_service_overrides_it() {
         let dir = tempfile::tempdir_in(cluster.state("n1"))?;
         let archive_path = dir.path().join("made.tar");
         for (name, binary, retries) in [("well:1", "/rswarm", 3), ("ill:1", "/nothing", 1)] {
-            let (interval, test) = (300_000_000, json!(["CMD", binary, "version"]));
+            let interval = 300_000_000;
+            let test = json!(["CMD", binary, "version"]);
             let check = json!({ "Test": test, "Interval": interval, "Retries": retries });
             fs::write(&archive_path, with_health_check(name, &check)?)?;
             cluster.ok("n1", &["image", "load", "--input", &archive_path.display().to_string()])?;

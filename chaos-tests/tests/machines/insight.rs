@@ -62,7 +62,8 @@ fn a_cluster_explains_its_tasks_lists_events_and_applies_plans() {
         // Events are the same on every manager, in Docker's form; a worker names the managers to ask.
         let events =
             ["events", "--filter", "type=container", "--filter", "service=web", "--format", "{{json .}}"];
-        let (one, other) = (cluster.ok("n1", &events)?, cluster.ok("n2", &events)?);
+        let one = cluster.ok("n1", &events)?;
+        let other = cluster.ok("n2", &events)?;
         ensure!(one == other && one.lines().count() >= 4, "n1: {one}\nn2: {other}");
         let first: Value = serde_json::from_str(one.lines().next().context("an event")?)?;
         ensure!(first["Type"] == "container" && first["Action"] == "create", "{first}");

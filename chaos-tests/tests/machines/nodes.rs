@@ -71,7 +71,8 @@ fn nodes_are_listed_labeled_drained_and_removed() {
         }
         let node = &cluster.inspect("n1", "node", "n3")?["Usage"];
         let tasks = &node["Tasks"];
-        let (pids, bytes) = (tasks["Pids"].as_u64(), tasks["MemoryBytes"].as_u64());
+        let pids = tasks["Pids"].as_u64();
+        let bytes = tasks["MemoryBytes"].as_u64();
         ensure!(
             pids > Some(0) && bytes > Some(0) && bytes < node["Machine"]["MemoryBytes"].as_u64(),
             "{node}"

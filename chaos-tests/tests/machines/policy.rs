@@ -43,7 +43,8 @@ fn a_policy_changes_while_tasks_run_and_network_can_explains_it() {
             .map(|name| Ok(cluster.wait_for_replicas("n1", name, 1, 20)?.remove(0).id))
             .collect::<Result<_>>()?;
         let pids: Vec<i32> = started.iter().map(|id| Ok(container(id)?.0)).collect::<Result<_>>()?;
-        let (web, near) = (pids[1], pids[2]);
+        let web = pids[1];
+        let near = pids[2];
         cluster.wait_for_port(&["n1", "n2"], 8080, 10)?;
 
         // There are no rules yet; published ports are open to all.

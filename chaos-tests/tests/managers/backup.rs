@@ -38,7 +38,8 @@ fn a_lost_cluster_is_restored_from_its_backup_on_another_machine() {
     scenario_with_default_periods("backup", 4, 3, |cluster| {
         let base = cluster.lab.directory().to_owned();
         let path_of = |name: &str| base.join(name).to_string_lossy().into_owned();
-        let (file, key) = (path_of("cluster.backup"), path_of("key"));
+        let file = path_of("cluster.backup");
+        let key = path_of("key");
         cluster.create("n1", "web", &["--replicas", "2"])?;
         cluster.wait_for_replicas("n1", "web", 2, 20)?;
 
@@ -70,7 +71,8 @@ fn a_lost_cluster_is_restored_from_its_backup_on_another_machine() {
 
         // A truncated file, another key, or the file of a newer version restore nothing.
         let bytes = fs::read(&file)?;
-        let (truncated, other) = (path_of("cut.backup"), path_of("other-key"));
+        let truncated = path_of("cut.backup");
+        let other = path_of("other-key");
         fs::write(&truncated, &bytes[..bytes.len() - 1])?;
         fs::write(&other, format!("RSWKEY-1-{:0>50}", "1"))?;
         let newer = concat!(env!("CARGO_MANIFEST_DIR"), "/../proto/tests/data/backups/newer-version.backup");
@@ -126,7 +128,8 @@ fn a_worker_whose_managers_are_gone_rejoins_the_restored_cluster_with_its_contai
     scenario_with_default_periods("rejoined", 3, 1, |cluster| {
         let base = cluster.lab.directory().to_owned();
         let path_of = |name: &str| base.join(name).to_string_lossy().into_owned();
-        let (file, passphrase) = (path_of("cluster.backup"), path_of("passphrase"));
+        let file = path_of("cluster.backup");
+        let passphrase = path_of("passphrase");
         fs::write(&passphrase, "a horse, a battery and a staple\n")?;
         cluster.create("n1", "web", &["--replicas", "3", "--constraint", "node.hostname!=n1"])?;
         let before = cluster.wait_for_replicas("n1", "web", 3, 20)?;

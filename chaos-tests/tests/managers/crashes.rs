@@ -19,7 +19,8 @@ const IDENTITY_CRASH_POINTS: [&str; 5] =
 
 /// Runs a command that starts a daemon, which crashes at `point`.
 fn crash_at(cluster: &Cluster, node: &str, point: &str, args: &[&str]) -> Result<()> {
-    let (at, state) = (format!("RSWARM_DIES_AT={point}"), cluster.state(node).display().to_string());
+    let at = format!("RSWARM_DIES_AT={point}");
+    let state = cluster.state(node).display().to_string();
     let before = ["env", &at, "rswarm"];
     let result = cluster.lab.node(node).exec(&[&before[..], args, &["--state-dir", &state]].concat())?;
     ensure!(result.code != 0, "{point} was not reached: {}", result.stdout);

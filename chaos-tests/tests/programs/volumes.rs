@@ -62,7 +62,8 @@ volumes:
     }
 
     fn under_load(&self, action: impl FnOnce() -> Result<String>) -> Result<()> {
-        let (is_done, cluster) = (AtomicBool::new(false), self.cluster);
+        let is_done = AtomicBool::new(false);
+        let cluster = self.cluster;
         thread::scope(|scope| {
             let writer = scope.spawn(|| {
                 let attempts = (0..).take_while(|_| !is_done.load(Ordering::Relaxed));
@@ -88,7 +89,8 @@ fn with_shop(name: &str, test: impl FnOnce(&Shop<'_>) -> Result<()>) {
         Err(why) => return rswarm_testing::skip_missing_program!("{why}"),
     };
     scenario(name, 3, 1, |cluster| {
-        let (shop, file) = (Shop { cluster, rows: Cell::new(0) }, cluster.state("n1").join("postgres.tar"));
+        let shop = Shop { cluster, rows: Cell::new(0) };
+        let file = cluster.state("n1").join("postgres.tar");
         fs::write(&file, packages::image(IMAGE, files, &[])?)?;
         shop.ok(&format!("image load --input {}", file.display()))?;
         shop.deploy("node.hostname==n2")?;
@@ -134,7 +136,8 @@ fn a_database_waits_for_its_files_instead_of_starting_empty() {
         let cluster = shop.cluster;
         shop.deploy("")?;
         shop.ok("service scale shop_db=0")?;
-        let (data, away) = (cluster.state("n2").join("volumes/shop_data"), cluster.state("n2").join("away"));
+        let data = cluster.state("n2").join("volumes/shop_data");
+        let away = cluster.state("n2").join("away");
         fs::rename(&data, &away)?;
         shop.ok("service scale --detach shop_db=1")?;
         eventually("the task fails", 10, || Ok(shop.ok("status")?.contains("is missing on this node")))?;
@@ -146,7 +149,8 @@ fn a_database_waits_for_its_files_instead_of_starting_empty() {
         eventually("the volume is lost", 10, || Ok(shop.ok("volume ls --cluster")?.contains(" lost ")))?;
         ensure!(cluster.running("n1", "shop_db")?.is_empty(), "the database has started without its data");
         shop.ok("node rm n2")?;
-        let (token, manager) = (shop.ok("join-token -q worker")?, cluster.lab.node("n1").address()?);
+        let token = shop.ok("join-token -q worker")?;
+        let manager = cluster.lab.node("n1").address()?;
         cluster.ok("n2", &["join", "--token", token.trim(), &format!("{manager}:2377")])?;
         shop.check("n2")
     });

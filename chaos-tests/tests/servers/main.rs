@@ -30,7 +30,8 @@ const ROUTING_TIMEOUT: Duration = Duration::from_secs(5);
 #[test]
 #[ignore = "boots three Debian machines, which takes many minutes; the job `servers` of .ci/full runs it"]
 fn a_stack_on_debian_servers_survives_rolling_reboots() -> Result<()> {
-    let (postgres, busybox) = (postgres_image()?, busybox_image()?);
+    let postgres = postgres_image()?;
+    let busybox = busybox_image()?;
     let machines = Machines::boot()?;
     let mut failures = Vec::new();
     let result = check_machines(&machines)

@@ -196,7 +196,8 @@ fn parse_basic_auth(secret: &str) -> Result<Middleware, String> {
     if secret.is_empty() || secret.contains(':') {
         return Err("expected the name of a secret that holds an htpasswd file".into());
     }
-    let (secret, realm) = (Some(secret.to_owned()), "restricted".to_owned());
+    let secret = Some(secret.to_owned());
+    let realm = "restricted".to_owned();
     Ok(Middleware::BasicAuth(BasicAuth { secret, realm, ..BasicAuth::default() }))
 }
 

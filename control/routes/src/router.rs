@@ -58,9 +58,11 @@ impl<T> Router<T> {
     pub fn new<'a>(routes: impl IntoIterator<Item = (&'a Route, T)>) -> Self {
         let (routes, values): (Vec<&Route>, Vec<T>) = routes.into_iter().unzip();
         let mut router = Self { values, ..Self::default() };
-        let (mut native, mut labeled) = (Vec::new(), Vec::new());
+        let mut native = Vec::new();
+        let mut labeled = Vec::new();
         for (route_index, route) in routes.iter().enumerate() {
-            let (entry, specificity) = (Entry::new(route, route_index), specificity(route));
+            let entry = Entry::new(route, route_index);
+            let specificity = specificity(route);
             let Some(label_router) = &route.router else {
                 native.push(((specificity, Reverse(0)), entry));
                 continue;
@@ -137,7 +139,8 @@ fn more_specific<'a>(native: &'a Entry, labeled: &'a Entry) -> &'a Entry {
 
 impl Entry {
     fn new(route: &Route, route_index: usize) -> Self {
-        let (mut path, restricts_access) = (route.rule.path.decode_for_matching(), route.restricts_access());
+        let mut path = route.rule.path.decode_for_matching();
+        let restricts_access = route.restricts_access();
         let ignores_case = restricts_access && route.router.is_none();
         if ignores_case {
             path.path = path.path.to_lowercase();

@@ -8,7 +8,8 @@ const DURATION_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 /// Parses `500ms`, `30s` or `1h30m`. A plain number is seconds, as in Traefik.
 pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
     let parse = || {
-        let (mut rest, mut total) = (text, Duration::ZERO);
+        let mut rest = text;
+        let mut total = Duration::ZERO;
         while !rest.is_empty() {
             let (number, tail) = split_number(rest)?;
             let (unit, tail) = tail.split_at(tail.find(|c: char| c.is_ascii_digit()).unwrap_or(tail.len()));

@@ -27,7 +27,8 @@ pub(super) fn check_static_addresses(state: &State, spec: &ServiceSpec) -> Resul
         let Some(network) = state.network(*id).filter(|_| spec.task.networks.contains(id)) else {
             return invalid(format!("address {address}: the service is not attached to that network"));
         };
-        let (subnet, name) = (network.subnet, &network.name);
+        let subnet = network.subnet;
+        let name = &network.name;
         let reserved = [Some(subnet.base()), subnet.nth_address(subnet.size() - 1), Some(network.gateway)];
         if !subnet.contains(*address) || reserved.contains(&Some(*address)) {
             return invalid(format!(

@@ -188,7 +188,8 @@ fn check_kind(silence: &AlertSilence) -> Result<(), Rejection> {
 
 /// Rejects a silence whose object name matches nothing, such as a typo, or a node name in a namespaced silence.
 fn check_object(state: &State, silence: &AlertSilence) -> Result<(), Rejection> {
-    let (name, namespace) = (&silence.object, &silence.namespace);
+    let name = &silence.object;
+    let namespace = &silence.namespace;
     let is_namespaced = state.service_by_name(name).is_some()
         || state.cron_job(name).is_some()
         || state.sync(name).is_some()

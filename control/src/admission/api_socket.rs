@@ -162,7 +162,8 @@ mod tests {
     use crate::testing::{Testbed, spec, with_task};
 
     fn spec_with_socket(source: &str, read_only: bool, label: Option<&str>) -> ServiceSpec {
-        let (source, target) = (source.to_owned(), "/var/run/docker.sock".to_owned());
+        let source = source.to_owned();
+        let target = "/var/run/docker.sock".to_owned();
         let mount = Mount::Bind {
             source,
             target,

@@ -194,7 +194,8 @@ mod tests {
 
     #[test]
     fn aliases_accumulate_until_the_service_is_detached() {
-        let (id, mut web) = (NetworkId(1), spec("web", 1));
+        let id = NetworkId(1);
+        let mut web = spec("web", 1);
         let network = NetworkRef::Overlay(id);
         network.attach(&mut web, &joined("back", &["db"]));
         network.attach(&mut web, &joined("back", &["store"]));

@@ -35,7 +35,8 @@ pub(super) fn set_policy(
 /// same proposal.
 pub(super) fn manual_scale_change(service: &Service, earlier_changes: &[Change], replicas: u32) -> Change {
     let version = earlier_changes.is_empty().then_some(service.meta.version);
-    let (reason, author) = ("scaled manually".into(), Some(String::new()));
+    let reason = "scaled manually".into();
+    let author = Some(String::new());
     Change::SetReplicas { service: service.id, version, replicas, reason, author }
 }
 
@@ -52,7 +53,8 @@ pub(super) fn update(
     let Some(replicas) = spec.mode.replicas().filter(|_| service.autoscale.is_some()) else {
         return service::update(state, text, version, spec, networks);
     };
-    let (mut spec, is_ignored) = (spec.clone(), service.ignores_replicas(replicas));
+    let mut spec = spec.clone();
+    let is_ignored = service.ignores_replicas(replicas);
     if is_ignored {
         spec.mode.resize(service.spec.mode.replicas().unwrap_or(replicas));
     }
@@ -133,7 +135,8 @@ pub(super) fn check_policy_conflicts(
     for (id, is_new_policy) in affected {
         let conflict = |state: &State| {
             let service = state.service(id)?;
-            let (policy, spec) = (&service.autoscale.as_ref()?.policy, service.desired_spec());
+            let policy = &service.autoscale.as_ref()?.policy;
+            let spec = service.desired_spec();
             let why = [spec, &service.spec].into_iter().find_map(|spec| replica_conflict(policy, spec));
             let why = why.or_else(|| route_conflict(state, policy, spec))?;
             Some(format!("service {} conflicts with its autoscaling policy: {why}", spec.name))
@@ -169,7 +172,8 @@ fn policy_change(
         largest.mode.resize(policy.max);
         validate::check_service(&largest)?;
     }
-    let (version, policy) = (is_first.then_some(service.meta.version), policy.cloned().map(Box::new));
+    let version = is_first.then_some(service.meta.version);
+    let policy = policy.cloned().map(Box::new);
     Ok(Some(Change::SetAutoscale { service: service.id, version, policy, is_declared }))
 }
 

@@ -88,7 +88,8 @@ pub(super) fn apply_action(
         }
         (_, found) => found?,
     };
-    let (subject, running) = (policy.describe(), policy.run.as_ref().map(|run| run.id));
+    let subject = policy.describe();
+    let running = policy.run.as_ref().map(|run| run.id);
     match action {
         Remove if !policy.template.is_empty() && VolumeIndex::new(state).users(volume).next().is_some() => {
             return Err(Rejection::FailedPrecondition(format!(
@@ -196,7 +197,8 @@ fn find(state: &State, volume: &str) -> Result<BackupPolicy, Rejection> {
             .map(|policy| policy.volume.as_str());
         let hint = name_hint(volume, names.filter(|name| !name.is_empty() && !volume.is_empty()));
         let missing = BackupPolicy { volume: sanitize_for_display(volume), ..BackupPolicy::default() };
-        let (subject, set) = (missing.describe(), missing.command("set"));
+        let subject = missing.describe();
+        let set = missing.command("set");
         Rejection::NotFound(format!(
             "{subject} has no backup policy{hint}\nhelp: create one with `{set} --to DESTINATION`"
         ))

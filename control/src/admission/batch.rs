@@ -99,7 +99,8 @@ fn admit_steps(
     now: Timestamp,
 ) -> Result<(Vec<Change>, State), Rejection> {
     let index = state.applied_index() + 1;
-    let (mut transaction, mut all_changes) = (Transaction::new(state.clone(), index, now), Vec::new());
+    let mut transaction = Transaction::new(state.clone(), index, now);
+    let mut all_changes = Vec::new();
     let mut steps = Vec::from_iter(steps);
     loop {
         let mut failed = Vec::new();

@@ -46,7 +46,8 @@ fn check_additional_container(first: &ContainerSpec, other: &ContainerSpec) -> R
     fn overrides<T: Default + PartialEq>(own: &T, shared: &T) -> bool {
         *own != T::default() && own != shared
     }
-    let (own, shared) = (&other.options, &first.options);
+    let own = &other.options;
+    let shared = &first.options;
     let conflicts = [
         ("hostname", overrides(&other.hostname, &first.hostname)),
         ("domain name", overrides(&own.domainname, &shared.domainname)),

@@ -118,14 +118,17 @@ pub(super) fn update(
     if next.is_none() && *labels == content.labels {
         return Ok((Vec::new(), response));
     }
-    let (id, version, labels) = (content.id, content.meta.version, labels.clone());
+    let id = content.id;
+    let version = content.meta.version;
+    let labels = labels.clone();
     let mut changes =
         vec![Change::UpdateContent { content: id, version, labels, payload, is_rotation: false }];
     if let Some((number, payload)) = next {
         for user in state.cron_jobs() {
             let mut job = Box::new(user.job.clone());
             if set_version(&mut job, id, number, payload) {
-                let (spec, declaration) = (Box::new(user.spec.clone()), user.declaration.clone());
+                let spec = Box::new(user.spec.clone());
+                let declaration = user.declaration.clone();
                 changes.push(Change::PutCronJob { version: user.version, spec, job, declaration });
             }
         }
@@ -184,7 +187,8 @@ pub(super) fn reuse_versions(state: &State, service: &Service, spec: &mut Servic
     for (_, file) in containers.iter_mut().flat_map(|container| container.options.content_files_mut()) {
         let mut counterparts = running.iter().flatten().filter_map(|it| it.task.matching_content_file(file));
         if let Some(matching) = counterparts.find(|it| state.has_same_data(it.payload, file.payload)) {
-            (file.version, file.payload) = (matching.version, matching.payload);
+            file.version = matching.version;
+            file.payload = matching.payload;
         }
     }
 }
@@ -266,8 +270,11 @@ fn resolve_file(
             retained.join(", ")
         ))
     })?;
-    (file.content, file.version, file.payload) = (content.id, number, version.payload);
-    (file.name, file.template) = (content.name.clone(), content.template);
+    file.content = content.id;
+    file.version = number;
+    file.payload = version.payload;
+    file.name = content.name.clone();
+    file.template = content.template;
     Ok(())
 }
 
@@ -280,7 +287,8 @@ fn set_version(spec: &mut ServiceSpec, id: ContentId, version: u64, payload: Pay
     let containers = &mut Arc::make_mut(&mut spec.task).containers;
     for (_, file) in containers.iter_mut().flat_map(|container| container.options.content_files_mut()) {
         if file.content == id {
-            (file.version, file.payload) = (version, payload);
+            file.version = version;
+            file.payload = payload;
         }
     }
     true
@@ -313,7 +321,8 @@ fn check_payload(state: &State, kind: ContentKind, name: &str, payload: PayloadI
     let existing = state.payload(payload).ok_or_else(|| {
         Rejection::Conflict(format!("the uploaded data of {kind} {name} has expired; upload it again"))
     })?;
-    let (size, max) = (existing.bytes.0.len(), kind.max_bytes());
+    let size = existing.bytes.0.len();
+    let max = kind.max_bytes();
     // Reject empty data until all managers are upgraded, because an older leader would never send it to the nodes.
     // Credentials can never be empty.
     if size == 0 && (kind == ContentKind::Credential || state.feature_level() < crate::level::EMPTY_CONTENTS)

@@ -95,7 +95,8 @@ pub(super) fn apply_action(state: &State, name: &str, action: &CronAction, now: 
             changes
         }
         CronAction::Suspend | CronAction::Resume => {
-            let (job, suspended) = (existing?, *action == CronAction::Suspend);
+            let job = existing?;
+            let suspended = *action == CronAction::Suspend;
             let change = Change::SuspendCronJob { name: name.to_owned(), suspended };
             match (job.suspended, suspended) {
                 (false, true) => vec![change],
@@ -142,7 +143,8 @@ pub(super) fn put(
     if old.is_some_and(|old| (&old.spec, &old.job, &old.declaration) == (spec, &job, &declaration)) {
         return Ok((Vec::new(), RequestResult::Done));
     }
-    let (version, spec) = (old.map_or(0, |old| old.version), Box::new(spec.clone()));
+    let version = old.map_or(0, |old| old.version);
+    let spec = Box::new(spec.clone());
     Ok((vec![Change::PutCronJob { version, spec, job: Box::new(job), declaration }], RequestResult::Done))
 }
 

@@ -40,7 +40,8 @@ pub fn after_quorum_loss(state: &State, now: WallTime) -> Vec<Change> {
 /// Returns a message for each cron job in a cluster backup that has become due since the backup was taken.
 pub fn missed_since_backup(backup: &State, now: WallTime) -> Vec<String> {
     let describe = |job: &Arc<CronJob>| {
-        let (due, first) = (job.due(now)?, job.next?);
+        let due = job.due(now)?;
+        let first = job.next?;
         let action = if should_catch_up(job, due.latest, now) {
             "it runs now, because the latest time is within its catch-up window"
         } else {

@@ -34,7 +34,8 @@ pub(super) fn apply_data_policy(
     if state.feature_level() < level::VOLUME_OBJECTS {
         return Ok(Vec::new());
     }
-    let (mut services, mut extra_changes) = (BTreeSet::new(), Vec::new());
+    let mut services = BTreeSet::new();
+    let mut extra_changes = Vec::new();
     let has_mounts = |spec: &crate::model::ServiceSpec| spec.task.mounts().next().is_some();
     for change in changes {
         match change {
@@ -119,8 +120,10 @@ fn check_services(
     for service in services.iter().filter_map(|id| after.service(*id)) {
         check_drivers(before, service)?;
     }
-    let (previous_index, index) = (VolumeIndex::new(before), VolumeIndex::new(after));
-    let (mut checked, mut abandoned) = (BTreeSet::new(), BTreeMap::new());
+    let previous_index = VolumeIndex::new(before);
+    let index = VolumeIndex::new(after);
+    let mut checked = BTreeSet::new();
+    let mut abandoned = BTreeMap::new();
     for unit in index.slots.iter().filter(|unit| services.contains(&unit.service.id) && unit.is_active()) {
         let previous =
             previous_index.slots.iter().find(|it| (it.service.id, it.slot) == (unit.service.id, unit.slot));

@@ -73,7 +73,8 @@ mod tests {
 
     #[test]
     fn a_job_is_admitted_with_its_defaults_but_not_with_any() {
-        let (mut testbed, mut job) = (testbed(), ServiceSpec { mode: JOB, ..spec("migrate", 1) });
+        let mut testbed = testbed();
+        let mut job = ServiceSpec { mode: JOB, ..spec("migrate", 1) };
         let rejected = testbed.submit(&Request::CreateService { spec: job.clone(), networks: Vec::new() });
         assert!(matches!(rejected, Err(Rejection::Invalid(_))), "{rejected:?}");
         apply_job_defaults(&mut job);

@@ -20,7 +20,8 @@ pub(super) fn check_mounted_files(spec: &ContainerSpec) -> Result<(), Rejection>
     let mut used_targets: BTreeSet<String> =
         spec.mounts.iter().map(|mount| normalize_path(mount.target())).collect();
     for target in spec.options.extra_mount_targets() {
-        let (path, target_text) = (normalize_path(target), sanitize_for_display(target));
+        let path = normalize_path(target);
+        let target_text = sanitize_for_display(target);
         if !is_path(target) || path.is_empty() {
             return invalid(format!("mount: target `{target_text}` is not an absolute path below /"));
         }
@@ -39,7 +40,8 @@ pub(super) fn check_mounted_files(spec: &ContainerSpec) -> Result<(), Rejection>
 }
 
 fn check_file(kind: ContentKind, file: &ContentFile) -> Result<(), Rejection> {
-    let (name, path) = (&file.name, file.path(kind));
+    let name = &file.name;
+    let path = file.path(kind);
     let names_a_file = !matches!(path.rsplit('/').next(), None | Some("" | "."));
     if !is_path(&path) || !names_a_file {
         return invalid(format!(
@@ -70,7 +72,8 @@ mod tests {
     use crate::model::Mount;
 
     fn file(name: &str, target: &str) -> ContentFile {
-        let (name, target) = (name.to_owned(), target.to_owned());
+        let name = name.to_owned();
+        let target = target.to_owned();
         ContentFile { name, target, mode: ContentFile::DEFAULT_MODE, ..ContentFile::default() }
     }
 

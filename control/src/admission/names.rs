@@ -267,7 +267,8 @@ mod tests {
         let mut testbed = testbed();
         testbed.submit(&create(on(&testbed, "back", "Web", &["shop", "old.example.org"]))).expect("the first");
         let report = |network: &str, name: &str, aliases: &[&str], expected: Expect| {
-            let (state, now) = (&testbed.state, testbed.now);
+            let state = &testbed.state;
+            let now = testbed.now;
             let request = create(on(&testbed, network, name, aliases));
             expected.assert_eq(&admit(state, &request, now).map_or_else(|rejected| rejected.to_string(), |_| "done".into()));
         };

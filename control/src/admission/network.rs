@@ -35,7 +35,8 @@ pub(super) fn allocate(state: &State, spec: &NetworkSpec, now: Timestamp) -> Adm
         support::require_feature_level(state, level::COMPOSE, "the IP range of a network")?;
     }
     if let Some(other) = state.network_by_name(&spec.name) {
-        let (name, id) = (&spec.name, other.id);
+        let name = &spec.name;
+        let id = other.id;
         return Err(Rejection::AlreadyExists(format!("a network named {name} already exists ({id})")));
     }
     crate::rules::host_network::check_not_shadowed(state, &spec.name)?;

@@ -76,7 +76,8 @@ pub(super) fn apply_action(
     action: ShareAction,
 ) -> AdmissionResult {
     let before = find_network(state, text)?;
-    let (name, owner) = (&before.name, namespace_of(&before.name));
+    let name = &before.name;
+    let owner = namespace_of(&before.name);
     if !state.has_namespace(namespace) {
         return Err(no_such_namespace(namespace));
     }

@@ -165,7 +165,8 @@ pub(super) fn open_session(state: &State, session: &SessionRequest) -> Admission
         support::check_manager_version(state, &session.hostname, &session.description)?;
     }
     let epoch = node.session + 1;
-    let (hostname, addr) = (session.hostname.clone(), session.addr.clone());
+    let hostname = session.hostname.clone();
+    let addr = session.addr.clone();
     let description = truncate_description(&session.description).downgrade_to_level(state.feature_level());
     Ok((
         vec![Change::OpenSession { node: id, epoch, hostname, addr, description }],
@@ -227,7 +228,8 @@ pub(super) fn update(state: &State, update: &NodeUpdate) -> AdmissionResult {
     {
         return Ok((Vec::new(), response));
     }
-    let (id, version) = (node.id, node.meta.version);
+    let id = node.id;
+    let version = node.meta.version;
     Ok((vec![Change::UpdateNode { node: id, version, role, availability, labels, taints }], response))
 }
 
@@ -293,7 +295,9 @@ pub(super) fn leave(state: &State, id: NodeId, force: bool) -> AdmissionResult {
     }
     // Also for a worker: the version check makes either this request or a concurrent promotion stale.
     if node.role == Role::Manager || node.status != NodeStatus::Left {
-        let (version, role, availability) = (node.meta.version, Role::Worker, node.availability);
+        let version = node.meta.version;
+        let role = Role::Worker;
+        let availability = node.availability;
         changes.push(Change::UpdateNode {
             node: id,
             version,
@@ -376,6 +380,7 @@ fn check_addr_outside_networks(
 
 /// Compares in constant time, so that the duration does not reveal where the secrets differ.
 fn constant_time_eq(a: &SecretString, b: &SecretString) -> bool {
-    let (a, b) = (a.0.as_bytes(), b.0.as_bytes());
+    let a = a.0.as_bytes();
+    let b = b.0.as_bytes();
     !b.is_empty() && a.len() == b.len() && a.iter().zip(b).fold(0, |differ, (x, y)| differ | (x ^ y)) == 0
 }

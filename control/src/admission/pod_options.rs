@@ -18,7 +18,8 @@ pub(super) fn check_task_options(task: &TaskSpec) -> Result<(), Rejection> {
     task.containers.iter().try_for_each(check_container)?;
     let mut volumes = BTreeMap::new();
     for mount in task.containers.iter().flat_map(|container| &container.options.scratch) {
-        let (name, settings) = (sanitize_for_display(&mount.name), (mount.in_memory, mount.size_bytes));
+        let name = sanitize_for_display(&mount.name);
+        let settings = (mount.in_memory, mount.size_bytes);
         if !ScratchMount::is_name(&mount.name) {
             return invalid(format!(
                 "scratch: invalid name `{name}`; use 1 to 63 letters, digits, `-` and `_`"

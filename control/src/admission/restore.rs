@@ -230,7 +230,8 @@ mod tests {
             table.ports[0].backends.iter().map(|backend| backend.node).collect::<Vec<_>>()
         };
         assert_eq!(backends(&state).len(), 2, "better an attempt than a certain refusal");
-        let (hostname, addr) = ("w2".into(), "192.0.2.9:2377".into());
+        let hostname = "w2".into();
+        let addr = "192.0.2.9:2377".into();
         let session = SessionRequest { node: nodes[1], hostname, addr, description: Description::default() };
         let at = testbed.now;
         let (changes, _) = admit(&state, &Request::OpenSession(session), at).expect("a member");

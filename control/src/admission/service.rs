@@ -25,7 +25,8 @@ pub(super) fn create(
 ) -> AdmissionResult {
     let spec = complete_spec(state, spec, networks, None)?;
     if let Some(other) = state.service_by_name(&spec.name) {
-        let (name, id) = (&spec.name, other.id);
+        let name = &spec.name;
+        let id = other.id;
         return Err(Rejection::AlreadyExists(format!("a service named {name} already exists ({id})")));
     }
     if state.cron_job(&spec.name).is_some() {
@@ -84,7 +85,8 @@ pub(super) fn update(
             "service {name} cannot be renamed; create another and remove this one"
         ));
     }
-    let (mode, requested) = (&service.spec.mode, &spec.mode);
+    let mode = &service.spec.mode;
+    let requested = &spec.mode;
     if std::mem::discriminant(mode) != std::mem::discriminant(requested) {
         return validate::invalid(format!(
             "service {} is {} and cannot become {}; create another and remove this one",
@@ -126,7 +128,8 @@ pub(super) fn remove(state: &State, text: &str) -> AdmissionResult {
 
 pub(super) fn pause(state: &State, text: &str, pause: bool) -> AdmissionResult {
     let service = find_service(state, text)?;
-    let (name, response) = (&service.spec.name, RequestResult::Service(service.id));
+    let name = &service.spec.name;
+    let response = RequestResult::Service(service.id);
     let rejected = |expected_state: &str| {
         Err(Rejection::FailedPrecondition(format!("service {name} is not {expected_state}")))
     };
@@ -166,8 +169,11 @@ pub(super) fn update_spec(state: &State, service: &Service, spec: ServiceSpec) -
         return Ok((Vec::new(), response));
     }
     let shorter_stop = stop::shorten_stop_grace(state, service, &spec);
-    let (id, version, spec) = (service.id, service.meta.version, Box::new(spec));
-    let (author, rollback) = (String::new(), None);
+    let id = service.id;
+    let version = service.meta.version;
+    let spec = Box::new(spec);
+    let author = String::new();
+    let rollback = None;
     let update =
         Change::UpdateService { service: id, version, spec, endpoint, author, rollback, reversal: None };
     Ok(([update].into_iter().chain(shorter_stop).collect(), response))

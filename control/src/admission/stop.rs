@@ -11,7 +11,8 @@ use std::time::Duration;
 /// The change that applies a new spec's shorter grace period to tasks that are already stopping. Tasks that stop
 /// because of the new spec keep their own period, since their process may need it.
 pub(super) fn shorten_stop_grace(state: &State, service: &Service, spec: &ServiceSpec) -> Option<Change> {
-    let (before, after) = (service.spec.task.stop_grace()?, spec.task.stop_grace()?);
+    let before = service.spec.task.stop_grace()?;
+    let after = spec.task.stop_grace()?;
     let is_useful = after < before
         && state.feature_level() >= level::STOP_GRACE_REDUCTION
         && state.tasks_exceeding_grace(service.id, after).next().is_some();
@@ -70,7 +71,8 @@ mod tests {
     }
 
     fn update(testbed: &mut Testbed, replicas: u32, grace: Duration) {
-        let (service, spec) = ("web".into(), web(replicas, grace));
+        let service = "web".into();
+        let spec = web(replicas, grace);
         let request = Request::UpdateService { service, version: None, spec, networks: vec![] };
         testbed.submit(&request).expect("it is there");
         testbed.tick();

@@ -38,7 +38,8 @@ pub(super) fn validate_with_defaults(
     }
     let Some(strategy) = spec.strategy else { return Ok(()) };
     if !matches!(spec.mode, Mode::Replicated { .. }) {
-        let (name, mode) = (&spec.name, spec.mode.name());
+        let name = &spec.name;
+        let mode = spec.mode.name();
         return invalid(format!(
             "{name} is {mode}, but canaries, --order and --fresh need a replicated service"
         ));
@@ -170,7 +171,8 @@ fn check_config(config: CanaryConfig) -> Result<(), Rejection> {
 /// Checks that a service can have a canary: two of its tasks must be able to share a slot, and its traffic must support
 /// weighting.
 fn check_canary_eligible(spec: &ServiceSpec) -> Result<(), Rejection> {
-    let (task, endpoint) = (&spec.task, &spec.endpoint);
+    let task = &spec.task;
+    let endpoint = &spec.endpoint;
     let obstacles = [
         (spec.ordering().is_some(), "it is ordered; use --update-from-slot instead"),
         (task.is_fenced(), "its tasks are fenced, and never run twice"),
@@ -212,7 +214,8 @@ fn check_update(
     spec: &ServiceSpec,
     is_rollback: bool,
 ) -> Result<(), Rejection> {
-    let (name, one_time_options) = (&spec.name, spec.strategy.unwrap_or_default().once);
+    let name = &spec.name;
+    let one_time_options = spec.strategy.unwrap_or_default().once;
     let stable = service.next_stable_spec(state.feature_level());
     if spec.is_partitioned() && spec.task.networks != stable.task.networks {
         return reject(format!(
@@ -288,7 +291,8 @@ fn reset_volumes(
     let index = VolumeIndex::new(state);
     let volume_uses =
         |number| volume_use::slot_volume_uses(state, service, &service.spec.task, Slot::Replica(number));
-    let (shared, mut changes) = (volume_uses(added.end), Vec::new());
+    let shared = volume_uses(added.end);
+    let mut changes = Vec::new();
     for used in added.flat_map(volume_uses).filter(|it| it.is_writable && it.kind.is_managed()) {
         let name = &used.name;
         if shared.iter().any(|it| it.name == *name)

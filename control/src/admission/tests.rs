@@ -246,8 +246,10 @@ fn a_name_takes_precedence_over_an_id_prefix_and_ambiguity_is_rejected() {
 fn tokens_decide_the_role_and_rotation_rejects_the_old_one() {
     let mut testbed = Testbed::new();
     let join = |secret: &str| {
-        let (hostname, addr) = ("n".into(), "192.0.2.7:2377".into());
-        let (availability, description) = (Availability::Drain, Description::default());
+        let hostname = "n".into();
+        let addr = "192.0.2.7:2377".into();
+        let availability = Availability::Drain;
+        let description = Description::default();
         Request::Join(JoinRequest {
             secret: SecretString(secret.into()),
             hostname,
@@ -256,7 +258,9 @@ fn tokens_decide_the_role_and_rotation_rejects_the_old_one() {
             description,
         })
     };
-    let (worker, manager, new) = ("w".repeat(16), "m".repeat(16), "n".repeat(16));
+    let worker = "w".repeat(16);
+    let manager = "m".repeat(16);
+    let new = "n".repeat(16);
     for (secret, role) in [(&worker, Role::Worker), (&manager, Role::Manager)] {
         let Ok(RequestResult::Node(id)) = testbed.submit(&join(secret)) else { panic!("a valid token") };
         let node = testbed.state.node(id).expect("a member");
@@ -299,7 +303,8 @@ fn a_node_address_inside_a_container_network_is_rejected() {
     let network = testbed.state.networks().next().expect("the default network").clone();
     let within = format!("{}:2377", network.subnet.nth_address(9).expect("it has that many"));
     let session = |addr: &str| {
-        let (hostname, addr) = ("n1".into(), addr.into());
+        let hostname = "n1".into();
+        let addr = addr.into();
         Request::OpenSession(SessionRequest { node, hostname, addr, description: Description::default() })
     };
     let message = testbed.message(&session(&within));
@@ -404,7 +409,8 @@ fn the_network_mtu_fits_the_links_of_all_nodes() {
     for (hostname, packet_max) in [("jumbo", 8930), ("plain", 1430), ("silent", 0), ("liar", 1)] {
         let node = testbed.node(hostname, 1024);
         let known = testbed.state.node(node).expect("it joined").as_ref().clone();
-        let (hostname, addr) = (known.hostname, known.addr);
+        let hostname = known.hostname;
+        let addr = known.addr;
         let description = Description { packet_max, ..known.description };
         let session = SessionRequest { node, hostname, addr, description };
         testbed.submit(&Request::OpenSession(session)).expect("a member");

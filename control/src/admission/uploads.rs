@@ -165,7 +165,8 @@ mod tests {
     }
 
     fn deploy(testbed: &mut Testbed, names: &[&str], digit: &str) {
-        let (fields, networks) = (BTreeSet::from(["mounts".to_owned()]), Vec::new());
+        let fields = BTreeSet::from(["mounts".to_owned()]);
+        let networks = Vec::new();
         let declared = |name: &&str| DeclaredService {
             spec: mounting(name, digit),
             fields: fields.clone(),

@@ -39,7 +39,8 @@ pub(super) fn check_service(spec: &ServiceSpec) -> Result<(), Rejection> {
     if let Some(replicas) = spec.mode.replicas().filter(|replicas| *replicas > REPLICAS_MAX) {
         return invalid(format!("replicas: {replicas} exceeds the maximum of {REPLICAS_MAX}"));
     }
-    let (priority, max) = (spec.priority(), crate::model::PRIORITY_MAX);
+    let priority = spec.priority();
+    let max = crate::model::PRIORITY_MAX;
     if priority > max {
         return invalid(format!("priority: {priority} exceeds the maximum of {max}"));
     }

@@ -78,7 +78,8 @@ pub(super) fn apply_action(
         VolumeAction::Reset => {
             check_single_copy(state, &index, &volume)?;
             let generation = volume.next_generation(index.copies(name), now);
-            let (scope, notice) = (VolumeScope::Single, String::new());
+            let scope = VolumeScope::Single;
+            let notice = String::new();
             vec![Volume { scope, generation, notice, ..volume.into_abandoned(state) }.into_change(true)]
         }
         VolumeAction::Dismiss => {
@@ -102,7 +103,8 @@ fn begin_move(
     now: Timestamp,
 ) -> Result<Vec<Change>, Rejection> {
     let target = to.map(|to| find_node(state, to)).transpose()?;
-    let (name, copies) = (volume.name.clone(), index.copies(&volume.name));
+    let name = volume.name.clone();
+    let copies = index.copies(&volume.name);
     let mut transaction = Transaction::new(state.clone(), state.applied_index() + 1, now);
     let mut changes = Vec::new();
     // A volume that no service has written to has no home node yet. If it has only one active copy, use that.
@@ -145,8 +147,10 @@ fn adopt_copy(
     now: Timestamp,
 ) -> Result<Vec<Change>, Rejection> {
     check_single_copy(state, index, &volume)?;
-    let (node, name) = (find_node(state, node)?, volume.name.clone());
-    let (copies, host) = (index.copies(&name), &node.hostname);
+    let node = find_node(state, node)?;
+    let name = volume.name.clone();
+    let copies = index.copies(&name);
+    let host = &node.hostname;
     let mut volume = Volume { notice: String::new(), failure: String::new(), ..volume };
     volume.stale.retain(|copy| copy.expires_at.is_none());
     if !volume.kind.is_managed() {

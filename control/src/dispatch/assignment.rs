@@ -144,7 +144,8 @@ impl AssignedTask {
         else {
             return view;
         };
-        let (task, mut container) = (view.to_mut(), container.clone());
+        let task = view.to_mut();
+        let mut container = container.clone();
         let spec = Arc::make_mut(&mut task.spec);
         if index > 0 {
             task.registry_credential = self.other_credentials.get(&container.name).copied();
@@ -453,7 +454,8 @@ mod tests {
     fn applying_deltas_yields_the_full_assignment() {
         let mut testbed = Testbed::new();
         let node = testbed.node("n1", 64);
-        let (mut held, mut followed) = (Assignment::default(), Assignment::default());
+        let mut held = Assignment::default();
+        let mut followed = Assignment::default();
         let mut sent = 0;
         for replicas in [3, 5, 0, 1] {
             match testbed.state.service_by_name("web") {
@@ -545,7 +547,8 @@ mod tests {
     #[test]
     fn a_node_sees_only_its_own_tasks_and_their_networks() {
         let mut testbed = Testbed::new();
-        let (one, other) = (testbed.node("n1", 64), testbed.node("n2", 64));
+        let one = testbed.node("n1", 64);
+        let other = testbed.node("n2", 64);
         let service = testbed.service(spec("web", 2));
         testbed.tick();
         for node in [one, other] {

@@ -38,7 +38,8 @@ impl StopPlan {
     pub fn from_assignment(assignment: &Assignment) -> Self {
         let live = assignment.tasks.values().filter(|task| !task.is_terminal);
         let settings = live.map(|task| {
-            let (service, depends_on) = (task.service_name.clone(), task.depends_on.clone());
+            let service = task.service_name.clone();
+            let depends_on = task.depends_on.clone();
             let grace = task.spec.stop_grace().unwrap_or(DEFAULT_GRACE_PERIOD);
             (task.id, StopSettings { service, depends_on, grace_period: grace })
         });

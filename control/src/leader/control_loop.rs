@@ -304,8 +304,10 @@ mod tests {
             }
             let mut web = spec("web", 900);
             Arc::make_mut(&mut web.task).resources.reservations.memory_bytes = 10 << 20;
-            let (web, other) = (testbed.service(web), testbed.service(spec("other", 700)));
-            let (mut control_loop, mut turns) = (ControlLoop::default(), 0);
+            let web = testbed.service(web);
+            let other = testbed.service(spec("other", 700));
+            let mut control_loop = ControlLoop::default();
+            let mut turns = 0;
             loop {
                 control_loop.record_compute_time(compute_time);
                 let plan = control_loop.reconcile(&testbed.state, &testbed.heartbeats, testbed.now);
@@ -319,7 +321,8 @@ mod tests {
                 turns += 1;
             }
         };
-        let (quick, slow) = (placed(Duration::ZERO), placed(COMPUTE_TIME_BUDGET * 2));
+        let quick = placed(Duration::ZERO);
+        let slow = placed(COMPUTE_TIME_BUDGET * 2);
         assert!(quick.0 < slow.0, "{} and {} turns", quick.0, slow.0);
         assert_eq!(quick.1, slow.1);
     }

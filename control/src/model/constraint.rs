@@ -102,7 +102,8 @@ impl FromStr for Constraint {
             .filter_map(|(sign, op, list)| lower.find(sign).map(|at| (at, sign, op, list)))
             .min_by_key(|(at, _, _, _)| *at)
             .ok_or_else(|| ParseConstraintError::NoOperator(text.into()))?;
-        let (key, rest) = (&text[..at], text[at + sign.len()..].trim());
+        let key = &text[..at];
+        let rest = text[at + sign.len()..].trim();
         let bad = |reason| Err(ParseConstraintError::BadValue(text.into(), reason));
         let key: ConstraintKey = key.parse()?;
         let values: Vec<String> = match (list, rest.strip_suffix(')')) {

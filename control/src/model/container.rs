@@ -301,7 +301,9 @@ impl Propagation {
 impl Mount {
     /// An anonymous volume, which belongs to one task and starts with the image's files at `target`.
     pub fn anonymous(target: &str) -> Self {
-        let (source, target, spec) = (String::new(), target.to_owned(), VolumeSpec::default());
+        let source = String::new();
+        let target = target.to_owned();
+        let spec = VolumeSpec::default();
         Self::Volume {
             source,
             target,
@@ -470,7 +472,8 @@ declare! {
 
 impl Default for RestartPolicy {
     fn default() -> Self {
-        let (condition, delay) = (RestartCondition::Any, Duration::from_secs(5));
+        let condition = RestartCondition::Any;
+        let delay = Duration::from_secs(5);
         Self {
             condition,
             delay,
@@ -511,7 +514,8 @@ mod tests {
             ("", VolumeSpec::default(), None, 6),
             ("", directory, Some("/srv"), 6),
         ] {
-            let (source, target) = (source.to_owned(), "/data".to_owned());
+            let source = source.to_owned();
+            let target = "/data".to_owned();
             let mount = Mount::Volume {
                 source,
                 target,

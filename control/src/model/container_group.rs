@@ -51,7 +51,8 @@ impl ContainerResources {
                 _ => (limit, reserved),
             }
         };
-        let (cpus, memory) = (resolve(|it| it.nano_cpus), resolve(|it| it.memory_bytes));
+        let cpus = resolve(|it| it.nano_cpus);
+        let memory = resolve(|it| it.memory_bytes);
         (
             Resources { nano_cpus: cpus.0, memory_bytes: memory.0 },
             Resources { nano_cpus: cpus.1, memory_bytes: memory.1 },
@@ -156,7 +157,8 @@ impl TaskSpec {
     /// an init container runs together with the sidecars listed before it.
     pub fn peak_amount(&self, amount: impl Fn(Resources, Resources) -> u64) -> u64 {
         let mut main = amount(self.resources.limits, self.resources.reservations);
-        let (mut sidecars, mut init) = (0_u64, 0);
+        let mut sidecars = 0_u64;
+        let mut init = 0;
         for container in self.containers.iter().skip(1) {
             let (limits, reservations) = container.resources.effective();
             let container_amount = amount(limits, reservations);
@@ -235,8 +237,8 @@ impl Task {
     /// A suffix for the task's state in lists, such as ` (1/2 ready, 3 restarts)`; empty unless it is a running group.
     pub fn container_summary(&self) -> String {
         let long_running = || self.container_statuses().filter(|(spec, _)| spec.role != ContainerRole::Init);
-        let (ready, total) =
-            (long_running().filter(|(_, status)| status.ready).count(), long_running().count());
+        let ready = long_running().filter(|(_, status)| status.ready).count();
+        let total = long_running().count();
         match self.container_restarts() {
             _ if total == 0 || !self.is_live() => String::new(),
             0 => format!(" ({ready}/{total} ready)"),

@@ -135,7 +135,8 @@ impl CronJob {
 
     /// Drops old history entries, except active runs, runs whose service still exists, and the last result.
     pub(crate) fn trim_history(&mut self) {
-        let (old, last) = (self.history.len().saturating_sub(Self::HISTORY_MAX), self.last_result().cloned());
+        let old = self.history.len().saturating_sub(Self::HISTORY_MAX);
+        let last = self.last_result().cloned();
         let is_unneeded =
             |run: &mut CronRun| !run.is_active() && run.service.is_none() && last.as_ref() != Some(&*run);
         self.history.extract_if(..old, is_unneeded).for_each(drop);
@@ -226,7 +227,8 @@ declare! {
 impl CronRun {
     /// An entry for a scheduled time, without a name.
     pub fn new(scheduled_at: WallTime, state: CronRunState) -> Self {
-        let (name, message) = (String::new(), String::new());
+        let name = String::new();
+        let message = String::new();
         Self {
             name,
             service: None,

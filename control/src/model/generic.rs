@@ -54,7 +54,8 @@ const KINDS_MAX: usize = 1_000;
 fn split_kind_and_value(text: &str) -> Result<(String, &str), ParseGenericResourceError> {
     let malformed = || ParseGenericResourceError::Malformed(text.chars().take(80).collect());
     let (kind, value) = text.split_once('=').ok_or_else(malformed)?;
-    let (kind, value) = (kind.trim(), value.trim());
+    let kind = kind.trim();
+    let value = value.trim();
     let is_valid = |text: &str| {
         !text.is_empty()
             && text.len() <= 255

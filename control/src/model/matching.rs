@@ -32,7 +32,8 @@ pub fn node_attribute<'a>(key: &ConstraintKey, node: &'a Node) -> Cow<'a, str> {
 
 /// Whether the service's images were built for the node's platform.
 pub fn supports_node_platform(placement: &Placement, node: &Node) -> bool {
-    let (os, arch) = (&node.description.os, &node.description.arch);
+    let os = &node.description.os;
+    let arch = &node.description.arch;
     placement.platforms.is_empty() || placement.platforms.iter().any(|platform| platform.runs_on(os, arch))
 }
 

@@ -184,9 +184,10 @@ impl ServiceSpec {
         }
         let task = Arc::make_mut(&mut self.task);
         for field in RESOURCE_FIELDS {
-            let (limit, reserved) =
-                (field(&mut task.resources.limits), field(&mut task.resources.reservations));
-            let (new_limit, new_reserved) = (field(&mut defaults.limits), field(&mut defaults.reservations));
+            let limit = field(&mut task.resources.limits);
+            let reserved = field(&mut task.resources.reservations);
+            let new_limit = field(&mut defaults.limits);
+            let new_reserved = field(&mut defaults.reservations);
             // A default never puts the reservation above the limit.
             *new_limit = if *limit == 0 && *new_limit != 0 { (*new_limit).max(*reserved) } else { 0 };
             *limit += *new_limit;

@@ -158,7 +158,8 @@ impl RuntimeOptions {
             old_files.len() == new_files.len()
                 && old_files.iter().zip(new_files).all(|(this, that)| this.can_update_in_place_to(that))
         };
-        let (secrets, configs) = (other.secrets.clone(), other.configs.clone());
+        let secrets = other.secrets.clone();
+        let configs = other.configs.clone();
         can_update(&self.secrets, &secrets)
             && can_update(&self.configs, &configs)
             && Self { secrets, configs, ..self.clone() } == *other

@@ -109,8 +109,14 @@ declare! {
 impl NetworkSpec {
     /// Creates a network spec with default settings.
     pub fn new(name: impl Into<String>) -> Self {
-        let (labels, subnet, prefix, gateway, mtu) = (Labels::new(), None, None, None, None);
-        let (attachable, internal, isolated) = (false, false, false);
+        let labels = Labels::new();
+        let subnet = None;
+        let prefix = None;
+        let gateway = None;
+        let mtu = None;
+        let attachable = false;
+        let internal = false;
+        let isolated = false;
         Self {
             name: name.into(),
             labels,

@@ -235,7 +235,8 @@ impl Service {
 
     /// The service as it would be with the task spec of its stable revision.
     pub(crate) fn at_stable_revision(&self) -> Option<Self> {
-        let (spec_version, task) = (self.stable()?.spec_version, self.stable_revision()?.spec.task.clone());
+        let spec_version = self.stable()?.spec_version;
+        let task = self.stable_revision()?.spec.task.clone();
         let mut service = Self { spec_version, ..self.clone() };
         service.spec.task = task;
         Some(service)

@@ -48,7 +48,8 @@ impl Subnet {
 
     /// Whether the block contains `address`.
     pub fn contains(self, address: Ipv4Addr) -> bool {
-        let (base, address) = (u64::from(u32::from(self.base)), u64::from(u32::from(address)));
+        let base = u64::from(u32::from(self.base));
+        let address = u64::from(u32::from(address));
         address >= base && address < base + self.size()
     }
 
@@ -104,7 +105,8 @@ mod tests {
     #[test]
     fn overlap_is_mutual() {
         let case = |a: &str, b: &str| {
-            let (a, b): (Subnet, Subnet) = (a.parse().expect(a), b.parse().expect(b));
+            let a: Subnet = a.parse().expect(a);
+            let b: Subnet = b.parse().expect(b);
             assert_eq!(a.overlaps(b), b.overlaps(a));
             a.overlaps(b)
         };

@@ -303,7 +303,9 @@ impl SyncedStack {
     /// Records the deployment state of a commit. `since` is reset only if the commit or the state changes.
     pub(crate) fn set_state(&mut self, commit: &str, state: SyncState, message: String, now: Timestamp) {
         if (self.commit.as_str(), self.state) != (commit, state) {
-            (self.commit, self.state, self.since) = (commit.to_owned(), state, now);
+            self.commit = commit.to_owned();
+            self.state = state;
+            self.since = now;
         }
         self.message = message;
     }
@@ -346,7 +348,8 @@ impl SyncedStack {
 
     /// Makes a release the current one, without drift or a deadline.
     pub(crate) fn set_release(&mut self, release: u64) {
-        (self.release, self.deadline) = (release, None);
+        self.release = release;
+        self.deadline = None;
         self.clear_drift();
     }
 

@@ -63,7 +63,9 @@ impl VolumeSpec {
             ));
         }
         let option_value = |key| self.options.get(key).map_or("", String::as_str);
-        let (kind, device, options) = (option_value("type"), option_value("device"), option_value("o"));
+        let kind = option_value("type");
+        let device = option_value("device");
+        let options = option_value("o");
         if kind.is_empty() || device.is_empty() {
             return Err(
                 "a volume with options needs both a type and a device, as in type=nfs and device=:/export"

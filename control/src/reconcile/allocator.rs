@@ -43,7 +43,8 @@ pub(crate) fn allocate(builder: &mut PlanBuilder, awaits_restart: fn(&State, &Ta
     if new.is_empty() {
         return;
     }
-    let (requested, slots) = (static_addresses(builder.state()), SlotAddresses::from_state(builder.state()));
+    let requested = static_addresses(builder.state());
+    let slots = SlotAddresses::from_state(builder.state());
     let reserved = requested.iter().copied().chain(slots.all()).collect();
     let mut search = AddressSearch::new(builder.state(), reserved);
     // Services with a short backlog go first, so that a restarted task gets the address that its predecessor released.

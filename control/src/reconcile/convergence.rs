@@ -177,7 +177,8 @@ pub fn service_progress(state: &State, service: ServiceId) -> Option<ServiceProg
     }
     let mut waiting = None;
     // Count slots rather than tasks, because a task and its replacement may run at the same time.
-    let (mut running, mut current) = (BTreeSet::new(), BTreeSet::new());
+    let mut running = BTreeSet::new();
+    let mut current = BTreeSet::new();
     for task in state.tasks_of(service.id) {
         let lost = state.is_lost(task);
         if task.is_live() && !task.is_wanted() {
@@ -198,7 +199,8 @@ pub fn service_progress(state: &State, service: ServiceId) -> Option<ServiceProg
         }
     }
     let count = |slots: BTreeSet<Slot>| u32::try_from(slots.len()).unwrap_or(u32::MAX);
-    (progress.running, progress.up_to_date) = (count(running), count(current));
+    progress.running = count(running);
+    progress.up_to_date = count(current);
     let slots = open_slots(state, service.id);
     let moved = slots.values().find_map(|tasks| orchestrator::moving_volume(state, service, tasks.first()?));
     let finished_tasks = slots
@@ -281,7 +283,8 @@ pub(crate) fn paused_nodes_warning(state: &State, id: ServiceId) -> Option<Strin
         .map(|(_, node)| node.hostname.as_str())
         .collect();
     (!hostnames.is_empty()).then(|| {
-        let (name, nodes) = (&service.spec.name, Vec::from_iter(hostnames).join(", "));
+        let name = &service.spec.name;
+        let nodes = Vec::from_iter(hostnames).join(", ");
         format!(
             "{name} is not updated on paused nodes ({nodes}) until you run `rswarm node uncordon` for them"
         )

@@ -288,7 +288,9 @@ fn rescheduling_pause_if(
     now: Timestamp,
     is_unresponsive: impl Fn(&Node) -> bool,
 ) -> Option<ReschedulingPause> {
-    let (mut unresponsive, mut nodes, mut recovery_deadlines) = (0, 0, Vec::new());
+    let mut unresponsive = 0;
+    let mut nodes = 0;
+    let mut recovery_deadlines = Vec::new();
     for node in state.nodes() {
         let recent = now.since(node.status_since) < RESCHEDULING_PAUSE;
         match node.status {
@@ -454,7 +456,8 @@ mod tests {
 
     #[test]
     fn all_nodes_get_more_time_while_many_are_late_but_not_while_many_are_silent() {
-        let (mut heartbeats, punctual) = (Heartbeats::new(Timestamp(0)), NodeId(0));
+        let mut heartbeats = Heartbeats::new(Timestamp(0));
+        let punctual = NodeId(0);
         (0..200).for_each(|node| heartbeats.record_heartbeat(NodeId(node), Timestamp(0)));
         beats(&mut heartbeats, punctual, 0, &[250; 8]);
         assert_eq!(heartbeats.timeouts(punctual), (SUSPECT_AFTER, DOWN_AFTER));
@@ -566,7 +569,8 @@ mod tests {
         testbed.pass(Duration::from_secs(60));
         testbed.tick();
         assert_eq!(testbed.state.node(node).expect("a member").status, NodeStatus::Down);
-        let (hostname, addr) = ("n1".into(), "192.0.2.9:2377".into());
+        let hostname = "n1".into();
+        let addr = "192.0.2.9:2377".into();
         let session =
             crate::admission::SessionRequest { node, hostname, addr, description: Default::default() };
         testbed.submit(&crate::admission::Request::OpenSession(session)).expect("a member");
@@ -627,7 +631,8 @@ mod tests {
         let nodes: Vec<NodeId> = (0..9).map(|n| testbed.node(&format!("n{n}"), 64)).collect();
         for gone in &nodes[..6] {
             testbed.alter(*gone, |node| {
-                (node.status, node.status_since) = (NodeStatus::Down, Timestamp(0));
+                node.status = NodeStatus::Down;
+                node.status_since = Timestamp(0);
             });
         }
         testbed.pass(Duration::from_secs(60));

@@ -139,8 +139,11 @@ pub(crate) fn advance_rebalance(builder: &mut PlanBuilder) {
     rebalance_on_node_return(builder);
     let services: Vec<Arc<Service>> =
         builder.state().services().filter(|service| service.rebalance.is_some()).cloned().collect();
-    let (mut moves, mut is_waiting) = (false, false);
-    let (mut ready, mut idle, mut changes) = (Vec::new(), Vec::new(), Vec::new());
+    let mut moves = false;
+    let mut is_waiting = false;
+    let mut ready = Vec::new();
+    let mut idle = Vec::new();
+    let mut changes = Vec::new();
     for service in services {
         let Some(rebalance) = service.rebalance.clone() else { continue };
         if service.update_status.as_ref().is_some_and(|status| status.state.is_paused()) {
@@ -247,7 +250,8 @@ fn is_ready_for_moves(builder: &mut PlanBuilder, service: &Service, rebalance: &
     // Do not wait for unscheduled tasks: the rebalance may be what makes them schedulable.
     let unsettled =
         |task: &Arc<Task>| task.node.is_some() && (task.observed != Observed::Running || !task.is_wanted());
-    let (mut is_waiting, mut newest) = (false, None);
+    let mut is_waiting = false;
+    let mut newest = None;
     for task in live {
         is_waiting |= unsettled(task);
         newest = newest.max(task.status.running_at);
@@ -294,7 +298,8 @@ fn rebalance_on_node_return(builder: &mut PlanBuilder) {
         if select_moves(&mut node_set, builder.state(), &service, 1).is_empty() {
             continue;
         }
-        let (since, author) = (builder.now, AUTO_ROLLBACK_AUTHOR.to_owned());
+        let since = builder.now;
+        let author = AUTO_ROLLBACK_AUTHOR.to_owned();
         let left = max_moves(builder.state(), &service);
         let rebalance = Some(Rebalance { since, author, left, gentle: true, moving: BTreeMap::new() });
         builder.propose(Change::SetRebalance { service: service.id, since: None, rebalance });

@@ -170,8 +170,8 @@ mod tests {
             spec.update.order = UpdateOrder::StartFirst;
             spec
         };
-        let (grows, leaves) =
-            (testbed.service(reserving("grows", 400)), testbed.service(reserving("leaves", 500)));
+        let grows = testbed.service(reserving("grows", 400));
+        let leaves = testbed.service(reserving("leaves", 500));
         testbed.settle();
         testbed.update(reserving("grows", 600));
         while !testbed.tick().changes.is_empty() {}

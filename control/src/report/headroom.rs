@@ -130,13 +130,16 @@ fn simulate_node_loss(
     services: &BTreeSet<ServiceId>,
 ) -> Vec<Shortfall> {
     let mut builder = PlanBuilder::new(state, now);
-    let (id, was, status) = (node.id, node.status, NodeStatus::Down);
+    let id = node.id;
+    let was = node.status;
+    let status = NodeStatus::Down;
     builder.propose(Change::SetNodeStatus { node: id, was, status, message: String::new() });
     let becomes_orphaned = |task: &&Arc<Task>| {
         state.service(task.service).is_some() && state.node_loss_policy(task) != OnNodeLoss::Replace
     };
     for task in tasks.iter().filter(becomes_orphaned) {
-        let (observed, message) = (Observed::Orphaned, String::new());
+        let observed = Observed::Orphaned;
+        let message = String::new();
         builder.propose(Change::EndTask { task: task.id, observed, message });
     }
     services.iter().for_each(|service| control_loop::reconcile_service(&mut builder, *service));

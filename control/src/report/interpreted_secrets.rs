@@ -159,7 +159,8 @@ mod tests {
     }
 
     fn create(testbed: &mut Testbed, name: &str, label: &str, data: &str) {
-        let (payload, labels) = (testbed.payload(data.as_bytes()), [(label.into(), "x".into())].into());
+        let payload = testbed.payload(data.as_bytes());
+        let labels = [(label.into(), "x".into())].into();
         let spec =
             ContentSpec { kind: ContentKind::Secret, name: name.into(), labels, template: false, payload };
         testbed.submit(&Request::CreateContent(spec)).unwrap();

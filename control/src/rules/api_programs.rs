@@ -94,7 +94,8 @@ mod tests {
     #[test]
     fn unrestricted_access_to_the_daemon_is_reported() {
         let mounting = |source: &str| {
-            let (source, target) = (source.to_owned(), "/host".to_owned());
+            let source = source.to_owned();
+            let target = "/host".to_owned();
             let (propagation, scope) = Default::default();
             let mount = Mount::Bind { source, target, read_only: true, propagation, scope };
             with_task(spec("web", 1), |task| task.containers[0].mounts.push(mount))
@@ -123,7 +124,9 @@ mod tests {
 
     fn warning_for(image: &str, read_only: bool, role: Option<&str>) -> Option<String> {
         let socket = "/var/run/docker.sock".to_owned();
-        let (source, target, propagation) = (socket.clone(), socket, Propagation::default());
+        let source = socket.clone();
+        let target = socket;
+        let propagation = Propagation::default();
         let mut spec = with_task(spec("tool", 1), |task| {
             task.containers[0].image = image.to_owned();
             task.containers[0].mounts.push(Mount::Bind {
@@ -143,7 +146,8 @@ mod tests {
 
     #[test]
     fn images_that_need_write_access_get_a_warning_with_the_fix() {
-        let (label, mount) = ("add `--label rswarm.api=admin`", "mount the socket without");
+        let label = "add `--label rswarm.api=admin`";
+        let mount = "mount the socket without";
         let has = |image: &str, read_only: bool, role: Option<&str>| {
             let report = warning_for(image, read_only, role).unwrap_or_default();
             [report.contains(label), report.contains(mount)]

@@ -82,7 +82,8 @@ impl HealthMonitor {
     }
 
     fn next_probe_at(&self, from: Timestamp) -> Timestamp {
-        let (regular, start_period_end) = (from.after(self.check.interval), self.start_period_end());
+        let regular = from.after(self.check.interval);
+        let start_period_end = self.start_period_end();
         if self.status != Status::Starting || from >= start_period_end {
             return regular;
         }
@@ -216,7 +217,8 @@ mod tests {
 
     #[test]
     fn a_running_container_is_checked_at_once_and_has_no_second_start_period() {
-        let (start, now) = (Timestamp(1_000_000), Timestamp(1_100_000));
+        let start = Timestamp(1_000_000);
+        let now = Timestamp(1_100_000);
         let mut monitor = HealthMonitor::new(check("interval=30 period=60 retries=2"), start, now);
         assert_eq!(monitor.next_at(), now);
         assert_eq!(monitor.record_probe(false, now, now), Status::Starting);
@@ -245,7 +247,8 @@ mod tests {
         let report: Vec<_> = [false, true, false, true, false, false, false, true]
             .map(|passed| gate.record_probe(passed, now))
             .into();
-        let (ready, not) = (Some(true), Some(false));
+        let ready = Some(true);
+        let not = Some(false);
         assert_eq!(report, [None, ready, ready, ready, ready, not, not, ready]);
         assert_eq!(gate.next_at(), now.after(Duration::from_secs(2)));
     }

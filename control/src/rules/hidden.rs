@@ -341,7 +341,8 @@ mod tests {
             };
             with_task(spec("web", 1), |task| task.containers[0].mounts.push(mount))
         };
-        let (mut sent, stored) = (share(REDACTED), share("username=u,password=p"));
+        let mut sent = share(REDACTED);
+        let stored = share("username=u,password=p");
         assert!(restore_redacted(&mut sent.clone(), None).is_err());
         assert_eq!((restore_redacted(&mut sent, Some(&stored)), sent), (Ok(()), stored));
     }

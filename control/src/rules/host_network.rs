@@ -8,7 +8,8 @@ use crate::state::State;
 
 /// Checks that a service on the host network uses no features of overlay networks.
 pub(crate) fn check(spec: &ServiceSpec) -> Result<(), Rejection> {
-    let (task, endpoint) = (&spec.task, &spec.endpoint);
+    let task = &spec.task;
+    let endpoint = &spec.endpoint;
     if !task.uses_host_network() {
         return Ok(());
     }
@@ -165,7 +166,8 @@ mod tests {
                 task.networks.clear();
                 task.set_host_network(is_on_host);
             });
-            let (service, networks) = ("web".to_owned(), Vec::new());
+            let service = "web".to_owned();
+            let networks = Vec::new();
             let request = Request::UpdateService { service, version: None, spec, networks };
             assert_eq!(testbed.message(&request), "done");
             let now = named(&testbed, "web");

@@ -253,7 +253,8 @@ fn find_with_descriptions<T: Clone>(
             several => {
                 let ids: Vec<String> =
                     several.iter().take(3).map(|(id, _, object)| describe(id, object)).collect();
-                let (count, ids) = (several.len(), ids.join(", "));
+                let count = several.len();
+                let ids = ids.join(", ");
                 return Err(Rejection::Invalid(format!(
                     "`{text}` is ambiguous: it matches {count} {kind}s ({ids}{}); use a longer ID",
                     if count > 3 { ", …" } else { "" },
@@ -275,7 +276,8 @@ mod tests {
     #[test]
     fn an_ambiguous_node_name_shows_which_node_is_down() {
         let mut testbed = Testbed::new();
-        let (old, new) = (testbed.node("n1", 64), testbed.node("n1", 64));
+        let old = testbed.node("n1", 64);
+        let new = testbed.node("n1", 64);
         testbed.alter(old, |node| node.status = crate::model::NodeStatus::Down);
         let error = find_node(&testbed.state, "n1").expect_err("two nodes have the name").to_string();
         assert!(

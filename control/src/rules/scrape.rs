@@ -158,7 +158,9 @@ mod tests {
             let network = testbed.state.network_by_name(name).expect("it exists");
             network.subnet.nth_address(200).map(IpAddr::V4)
         };
-        let (front, back, outside) = (inside("front"), inside("back"), Some(IpAddr::from([198, 51, 100, 7])));
+        let front = inside("front");
+        let back = inside("back");
+        let outside = Some(IpAddr::from([198, 51, 100, 7]));
         for (service, client, expected) in [
             (both, front, "front:9090"),
             (both, back, "back:9090"),

@@ -136,7 +136,8 @@ pub fn check_manager_version(
     hostname: &str,
     description: &Description,
 ) -> Result<(), Rejection> {
-    let (node_level, cluster_level) = (level::reported_by_node(description), state.feature_level());
+    let node_level = level::reported_by_node(description);
+    let cluster_level = state.feature_level();
     if node_level >= cluster_level {
         return Ok(());
     }
@@ -255,7 +256,8 @@ mod tests {
         let mut spec = testbed.state.service_by_name("db").expect("it was made").spec.clone();
         spec.labels.insert("x".into(), "y".into());
         let mut update = |spec: &crate::model::ServiceSpec| {
-            let (service, networks) = ("db".to_owned(), Vec::new());
+            let service = "db".to_owned();
+            let networks = Vec::new();
             testbed.message(&Request::UpdateService { service, version: None, spec: spec.clone(), networks })
         };
         assert_eq!(update(&spec), "done");

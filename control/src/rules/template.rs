@@ -16,7 +16,8 @@ pub fn expand_variables(
     variables: &BTreeMap<String, String>,
     bytes_max: usize,
 ) -> Option<String> {
-    let (mut expanded, mut rest) = (String::new(), text);
+    let mut expanded = String::new();
+    let mut rest = text;
     while let Some((before, after)) = rest.split_once('$') {
         expanded.push_str(before);
         if let Some((name, tail)) = after.strip_prefix('(').and_then(|inner| inner.split_once(')')) {

@@ -147,7 +147,8 @@ mod tests {
         testbed.node("n1", 64);
         let mut requested = |name: &str, replicas, task: TaskSpec| {
             let mut spec = testing::spec(name, replicas);
-            (spec.task, spec.update.order) = (Arc::new(task), UpdateOrder::StartFirst);
+            spec.task = Arc::new(task);
+            spec.update.order = UpdateOrder::StartFirst;
             let service = testbed.service(spec);
             testbed.tick();
             shared_write_warnings(&testbed.state, service)
@@ -165,7 +166,8 @@ mod tests {
         );
         let mut bound = spec("own", false, &[]);
         let bind = |source: &str, target: &str| {
-            let (source, target) = (source.to_owned(), target.to_owned());
+            let source = source.to_owned();
+            let target = target.to_owned();
             Mount::Bind {
                 source,
                 target,
@@ -185,7 +187,8 @@ mod tests {
     fn spec(name: &str, read_only: bool, options: &[(&str, &str)]) -> TaskSpec {
         let options = options.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned()));
         let spec = VolumeSpec { options: options.collect(), ..VolumeSpec::default() };
-        let (source, target) = (name.to_owned(), "/data".to_owned());
+        let source = name.to_owned();
+        let target = "/data".to_owned();
         let mut container = ContainerSpec::new("demo");
         container.mounts = vec![Mount::Volume {
             source,

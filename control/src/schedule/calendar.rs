@@ -46,7 +46,8 @@ impl Calendar {
             from = next;
         }
         // Binary search: `latest` is a match, and the range has none after `end`.
-        let (mut latest, mut end) = (from, to);
+        let mut latest = from;
+        let mut end = to;
         while latest < end {
             let middle = WallTime(latest.0.midpoint(end.0));
             match next_in_range(middle) {
@@ -95,8 +96,10 @@ impl Calendar {
 
     /// The number of matching local times in `(from, to]`.
     fn count_by_day(&self, from: i64, to: i64) -> Option<u64> {
-        let (local_from, local_to) = (from + self.offset_at(from)?, to + self.offset_at(to)?);
-        let (mut cache, mut count) = (BTreeMap::new(), 0);
+        let local_from = from + self.offset_at(from)?;
+        let local_to = to + self.offset_at(to)?;
+        let mut cache = BTreeMap::new();
+        let mut count = 0;
         for day in (local_from.div_euclid(DAY)..=local_to.div_euclid(DAY)).take(SEARCH_DAYS_MAX as usize) {
             let date = date_of(day)?;
             let key: Vec<bool> = self.patterns.iter().map(|pattern| pattern.matches_date(date)).collect();

@@ -54,7 +54,9 @@ impl Pattern {
 
     pub(super) fn matches_date(&self, date: Date) -> bool {
         let weekday = Weekday::from_days_from_sunday(date.weekday().to_sunday_zero_offset() as u32);
-        let (year, month, day) = (date.year().into(), date.month() as u32, date.day() as u32);
+        let year = date.year().into();
+        let month = date.month() as u32;
+        let day = date.day() as u32;
         self.matches_month(date) && self.fields.day_match(year, month, day, weekday) == Ok(true)
     }
 
@@ -166,7 +168,8 @@ fn describe_invalid_field(words: [&str; 6], normalized: &[String]) -> String {
         CronParser::new().parse(&isolated.join(" ")).is_err()
     };
     let index = (0..words.len()).find(is_invalid).unwrap_or_default();
-    let ((name, values), word) = (FIELDS[index], sanitize_for_display(words[index]));
+    let (name, values) = FIELDS[index];
+    let word = sanitize_for_display(words[index]);
     format!(
         "`{word}` is not a valid {name}; use {values}, `*`, a list (`1,3`), an ascending range (`1-5`) or a \
          step (`*/2`, `1-5/2`)"

@@ -161,7 +161,8 @@ fn due_times_agree_with_visiting_each() {
         let expressions = [(); 2].map(|()| fields.map(|choices| pick(rng, choices)).join(" "));
         let schedule = schedule(&expressions.join(";"), "Asia/Kolkata");
         let all: Vec<WallTime> = times(&schedule, at("01-01")).take(rng.random_range(2..400)).collect();
-        let (latest, next) = (all[all.len() - 2], all[all.len() - 1]);
+        let latest = all[all.len() - 2];
+        let next = all[all.len() - 1];
         let found = due(&schedule, all[0], all[0], WallTime(rng.random_range(latest.0..next.0)));
         assert_eq!(
             found,
@@ -178,14 +179,17 @@ fn transitions_agree_with_a_daemon_that_wakes_every_minute() {
     for _ in 0..100 {
         let name =
             pick(rng, "Europe/Berlin America/Santiago America/Havana Australia/Lord_Howe Antarctica/Troll");
-        let (minute, hour) = (pick(rng, "0 15 30 59 *"), pick(rng, "0 1 2 3 23 *"));
-        let (schedule, zone) = (schedule(&format!("{minute} {hour} * * *"), name), find_zone(name).unwrap());
+        let minute = pick(rng, "0 15 30 59 *");
+        let hour = pick(rng, "0 1 2 3 23 *");
+        let schedule = schedule(&format!("{minute} {hour} * * *"), name);
+        let zone = find_zone(name).unwrap();
         let transition = zone.following(instant(at("01-01"))).nth(rng.random_range(0..30)).unwrap();
         let start = transition.timestamp().as_second() / 60 - 200;
         let time = |minutes: i64| WallTime(minutes as u64 * MINUTE);
         let local = |minutes| minutes + i64::from(zone.to_offset(instant(time(minutes))).seconds() / 60);
         let is = |field: &str, value: i64| field == "*" || field.parse() == Ok(value);
-        let (mut passed, mut previous) = (local(start), start);
+        let mut passed = local(start);
+        let mut previous = start;
         for now in start + 1..start + 1800 {
             let first = if minute == "*" || hour == "*" { local(now) } else { passed + 1 };
             passed = passed.max(local(now));

@@ -63,7 +63,8 @@ fn parse_days(text: &str) -> Option<[bool; 7]> {
     let mut days = [false; 7];
     for range in text.split(',') {
         let (first, last) = range.split_once('-').unwrap_or((range, range));
-        let (first, last) = (index(first)?, index(last)?);
+        let first = index(first)?;
+        let last = index(last)?;
         (0..=(last + 7 - first) % 7).for_each(|offset| days[(first + offset) % 7] = true);
     }
     Some(days)
@@ -71,6 +72,7 @@ fn parse_days(text: &str) -> Option<[bool; 7]> {
 
 fn parse_time(text: &str) -> Option<i64> {
     let (hour, minute) = text.split_once(':').filter(|(_, minute)| minute.len() == 2)?;
-    let (hour, minute) = (hour.parse::<u8>().ok()?, minute.parse::<u8>().ok()?);
+    let hour = hour.parse::<u8>().ok()?;
+    let minute = minute.parse::<u8>().ok()?;
     Some(i64::from(hour) * 3600 + i64::from(minute) * 60).filter(|secs| minute < 60 && *secs <= DAY)
 }

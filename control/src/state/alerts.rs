@@ -19,7 +19,8 @@ impl State {
 impl AlertReceiver {
     /// The change that stores this alert receiver; `None` if the state already has an identical one.
     pub fn into_change(self, state: &State) -> Option<Change> {
-        let (name, version) = (self.name.clone(), self.version);
+        let name = self.name.clone();
+        let version = self.version;
         let has_changed = state.alert_receiver(&name).is_none_or(|stored| **stored != self);
         has_changed.then(|| Change::SetAlertReceiver { name, version, receiver: Some(Box::new(self)) })
     }

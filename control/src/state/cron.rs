@@ -19,7 +19,8 @@ impl State {
     /// Returns a copy of the state in which the cron job is replaced by a placeholder service for its next run, and
     /// that service's ID.
     pub(crate) fn with_next_run(&self, job: &CronJob) -> (Self, ServiceId) {
-        let (mut state, run) = (self.clone(), Arc::new(job.placeholder_service()));
+        let mut state = self.clone();
+        let run = Arc::new(job.placeholder_service());
         state.cron_jobs.remove(&job.name);
         state.put_service(run.clone());
         (state, run.id)

@@ -177,7 +177,8 @@ pub(crate) fn events_between(
                 _ => {}
             },
             Object::Content(id) => {
-                let (old, new) = (before.content(id), after.content(id));
+                let old = before.content(id);
+                let new = after.content(id);
                 let visible = |content: &Content| (content.current_version().0, content.labels.clone());
                 let action = match (old, new) {
                     (None, Some(_)) => Action::Create,
@@ -186,7 +187,8 @@ pub(crate) fn events_between(
                     _ => continue,
                 };
                 if let Some(content) = new.or(old) {
-                    let (subject, name) = (Subject::Content { id, kind: content.kind }, &content.name);
+                    let subject = Subject::Content { id, kind: content.kind };
+                    let name = &content.name;
                     collector.add(subject, action, name, vec![]);
                 }
             }
@@ -209,7 +211,9 @@ type Attributes = Vec<(String, String)>;
 
 impl EventCollector {
     fn add(&mut self, subject: Subject, action: Action, name: &str, attributes: Attributes) {
-        let (index, at, name) = (self.index, self.at, name.into());
+        let index = self.index;
+        let at = self.at;
+        let name = name.into();
         self.events.push(Event { index, at, subject, action, name, attributes });
     }
 

@@ -62,7 +62,8 @@ impl State {
 impl GitSync {
     /// Returns the change that stores this Git sync, or `None` if the stored one is identical.
     pub(crate) fn into_change(self, state: &State) -> Option<Change> {
-        let (name, version) = (self.name.clone(), self.version);
+        let name = self.name.clone();
+        let version = self.version;
         let has_changed = state.sync(&name).is_none_or(|stored| **stored != self);
         has_changed.then(|| Change::SetSync { name, version, sync: Some(Box::new(self)) })
     }

@@ -54,10 +54,11 @@ impl Shutdown {
             } else {
                 (PendingRequest::Stop, Duration::ZERO)
             };
-            (task.pending_request, task.is_evicted, task.grace_period) =
-                (pending, true, self.plan.grace_period(*id));
-            (task.is_ready, task.message) =
-                (Some(false), super::StatusMessage::without_reason("its node is shutting down"));
+            task.pending_request = pending;
+            task.is_evicted = true;
+            task.grace_period = self.plan.grace_period(*id);
+            task.is_ready = Some(false);
+            task.message = super::StatusMessage::without_reason("its node is shutting down");
             effects.push(Action::Evict { task: *id, grace: task.grace_period, delay });
             effects.push(Action::Report(task.build_report(*id, node)));
         }

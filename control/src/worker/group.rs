@@ -181,14 +181,17 @@ impl Group {
     }
 
     fn observe(&mut self, index: usize, observation: Observation, now: Timestamp, has_lease: bool) {
-        let (member, history) = (&mut self.members[index], &mut self.progress.containers[index]);
+        let member = &mut self.members[index];
+        let history = &mut self.progress.containers[index];
         match observation {
             Observation::Prepared => {}
             Observation::Starting { pid } | Observation::Running { pid } => {
                 member.has_health_check = matches!(observation, Observation::Starting { .. });
                 if history.pid.replace(pid) != Some(pid) {
                     history.up_since_ms = (!member.has_health_check).then_some(now.0);
-                    (history.passes_readiness, history.restart_at_ms, history.is_done) = (false, None, false);
+                    history.passes_readiness = false;
+                    history.restart_at_ms = None;
+                    history.is_done = false;
                 }
             }
             exit => {
@@ -217,13 +220,15 @@ impl Group {
 
     /// Schedules a restart, or marks the container as done, which may stop the task.
     fn handle_exit(&mut self, index: usize, exit: &Observation, now: Timestamp, has_lease: bool) {
-        let (policy, role) = (&self.spec.restart, self.spec.containers[index].role);
+        let policy = &self.spec.restart;
+        let role = self.spec.containers[index].role;
         let history = &mut self.progress.containers[index];
         (history.exit_code, history.last_exit) = status::describe_exit(exit);
         history.pid = None;
         let uptime = history.up_since_ms.take().map(|at| now.since(Timestamp(at)));
         if history.failures == 0 || role != ContainerRole::Init && uptime >= Some(STABLE_UPTIME) {
-            (history.failures, history.failing_since_ms) = (0, now.0);
+            history.failures = 0;
+            history.failing_since_ms = now.0;
         }
         let has_succeeded =
             matches!(exit, Observation::Ended { exit_code: Some(0), error } if error.is_empty());
@@ -247,17 +252,20 @@ impl Group {
             history.failures = history.failures.saturating_add(1);
             history.restarts = history.restarts.saturating_add(u32::from(!self.is_orphaned));
         } else {
-            (history.is_done, self.progress.result_of) = (true, Some(index));
+            history.is_done = true;
+            self.progress.result_of = Some(index);
         }
     }
 
     /// Starts the containers that are next in the start order or due for a restart, and stops unhealthy ones.
     fn start_due_containers(&mut self, now: Timestamp, may_start: bool) -> Vec<Command> {
-        let (mut commands, mut is_unblocked) = (Vec::new(), true);
+        let mut commands = Vec::new();
+        let mut is_unblocked = true;
         for stage in self.spec.start_stages() {
             let mut is_next = is_unblocked;
             for &index in &stage {
-                let (member, history) = (&mut self.members[index], &self.progress.containers[index]);
+                let member = &mut self.members[index];
+                let history = &self.progress.containers[index];
                 let is_new = history.pid.is_none() && history.last_exit.is_empty();
                 let is_due = history.restart_at_ms.map_or(is_new && is_next, |at| at <= now.0);
                 is_next &= !is_new;
@@ -300,7 +308,8 @@ impl Group {
     }
 
     fn health(&self, index: usize) -> Health {
-        let (member, history) = (&self.members[index], &self.progress.containers[index]);
+        let member = &self.members[index];
+        let history = &self.progress.containers[index];
         match member.problem {
             _ if !member.has_health_check || history.pid.is_none() => Health::Unchecked,
             Some(Observation::Degraded(_) | Observation::Unhealthy(_)) => Health::Unhealthy,

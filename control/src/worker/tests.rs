@@ -39,7 +39,8 @@ pub(super) fn started(mut task: AssignedTask) -> AssignedTask {
 }
 
 fn ill(mut task: AssignedTask) -> AssignedTask {
-    (task.was_started, task.is_unhealthy) = (true, true);
+    task.was_started = true;
+    task.is_unhealthy = true;
     task
 }
 

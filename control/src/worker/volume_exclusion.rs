@@ -106,8 +106,11 @@ mod tests {
     fn writer(id: u64, slot: u32, desired: Desired) -> AssignedTask {
         let mut task = task(id, desired);
         task.slot = Slot::Replica(slot);
-        let (source, target) = ("data".to_owned(), "/data".to_owned());
-        let (read_only, no_copy, spec) = (false, false, VolumeSpec::default());
+        let source = "data".to_owned();
+        let target = "/data".to_owned();
+        let read_only = false;
+        let no_copy = false;
+        let spec = VolumeSpec::default();
         let mount = Mount::Volume {
             source,
             target,

@@ -93,7 +93,8 @@ mod tests {
 
     /// The tables of a daemon whose gateway has not reconnected yet.
     fn tables() -> (TableManager, Outbox, RouteReceiver) {
-        let (outbox, (teller, listener)) = (Outbox::default(), channel());
+        let outbox = Outbox::default();
+        let (teller, listener) = channel();
         let my_addr = SocketAddr::from(([192, 0, 2, 1], 2377));
         // No test writes the file.
         (TableManager::new(NodeId(1), my_addr, "table.pb".into(), outbox.clone(), teller), outbox, listener)

@@ -12,7 +12,8 @@ pub fn list(executor: &Executor, agent: Option<&Agent>) -> pb::ListContainersRes
     let ports = agent.map(Agent::published_ports).unwrap_or_default();
     let describe = |container: Container| {
         let id: ContainerId = container.id.parse().ok()?;
-        let (task, index) = (id.task, usize::from(id.index));
+        let task = id.task;
+        let index = usize::from(id.index);
         let report = agent.and_then(|agent| agent.latest_report(task)).and_then(|report| report.status);
         let is_paused = executor.is_paused(&container.id);
         let assigned = assignment.tasks.get(&task);

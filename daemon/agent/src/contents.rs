@@ -130,7 +130,8 @@ fn build_memory_file(
         }
         OnChange::Restart | OnChange::Nothing => None,
     };
-    let (target, bytes) = (file.path(kind), RedactedBytes(bytes.into()));
+    let target = file.path(kind);
+    let bytes = RedactedBytes(bytes.into());
     Ok(MemoryFile { target, uid: file.uid, gid: file.gid, mode: file.mode, bytes, signal })
 }
 

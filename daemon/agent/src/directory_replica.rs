@@ -64,7 +64,8 @@ mod tests {
     use rswarm_control::model::NodeStatus;
 
     fn nodes(number: u64, whole: bool) -> PartDelta {
-        let (id, addr) = (NodeId(number), "192.0.2.1:2377".into());
+        let id = NodeId(number);
+        let addr = "192.0.2.1:2377".into();
         let entry = NodeEntry {
             id,
             addr,

@@ -41,7 +41,8 @@ pub async fn exec(
     input: Streaming<pb::EnterInput>,
     sink: OutputSender,
 ) {
-    let (detach, command) = (options.detach, options.args.join(" "));
+    let detach = options.detach;
+    let command = options.args.join(" ");
     activity.record_container_event(&executor, &id, &format!("exec_create: {command}"), &[]);
     let (execution, streams) = match start_exec(&executor, &id, options).await {
         Ok(begun) => begun,
@@ -92,7 +93,8 @@ async fn start_exec(
     if tty.is_some() && !env.iter().any(|entry| entry.starts_with("TERM=")) {
         env.push("TERM=xterm".into());
     }
-    let (user, workdir) = (non_empty(options.user), non_empty(options.workdir));
+    let user = non_empty(options.user);
+    let workdir = non_empty(options.workdir);
     let exec = ExecOptions { args: options.args, env, user, workdir, tty, ..ExecOptions::default() };
     let mut streams = ProcessStreams { stdin: None, outputs: Vec::new(), terminal: None };
     let stdio = if tty.is_some() || options.detach {
@@ -175,14 +177,16 @@ pub async fn attach(
             return;
         }
     };
-    let (tty, stdin) = (streams.terminal.is_some(), streams.stdin.is_some());
+    let tty = streams.terminal.is_some();
+    let stdin = streams.stdin.is_some();
     let output = Output::Streams(pb::TaskStreams { tty, stdin: options.stdin && (tty || stdin) });
     for output in [output, Output::Credit(WINDOW_BYTES as u64), Output::Opened(true)] {
         if !send_output(&sink, output).await {
             return;
         }
     }
-    let (mut readers, mut writers) = (JoinSet::new(), JoinSet::new());
+    let mut readers = JoinSet::new();
+    let mut writers = JoinSet::new();
     forward_output(std::mem::take(&mut streams.outputs), &sink, &mut readers);
     writers.spawn(forward_input(
         executor.clone(),
@@ -258,7 +262,8 @@ async fn relay_exec_streams(
     sink: &OutputSender,
 ) -> Option<i32> {
     // Dropping these `JoinSet`s aborts the I/O tasks when this function returns.
-    let (mut readers, mut writers) = (JoinSet::new(), JoinSet::new());
+    let mut readers = JoinSet::new();
+    let mut writers = JoinSet::new();
     forward_output(streams.outputs, sink, &mut readers);
     if let Some(terminal) = streams.terminal.clone() {
         let sink = sink.clone();

@@ -136,8 +136,8 @@ impl AgentLoop {
     pub(super) fn broadcast_exit(&self, container: &str) {
         let Ok(exited) = self.runner.executor.inspect(container) else { return };
         self.release_container_resources(&exited);
-        let (overlay, attachments) =
-            (self.runner.overlay.clone(), task_runner::parse_network_addresses(&exited.labels));
+        let overlay = self.runner.overlay.clone();
+        let attachments = task_runner::parse_network_addresses(&exited.labels);
         rswarm_base::background::spawn(async move {
             if let Err(error) = overlay.report_exit(attachments).await {
                 tracing::debug!(%error, "cannot notify other nodes that a task has exited");
@@ -151,8 +151,8 @@ impl AgentLoop {
             return;
         }
         self.runner.api_sockets.close(&container.id);
-        let (overlay, attachments) =
-            (self.runner.overlay.clone(), task_runner::parse_network_addresses(&container.labels));
+        let overlay = self.runner.overlay.clone();
+        let attachments = task_runner::parse_network_addresses(&container.labels);
         let id = container.id.clone();
         rswarm_base::background::spawn(async move {
             if let Err(error) = overlay.retire_sandbox(&id, attachments).await {
@@ -277,11 +277,13 @@ impl AgentLoop {
     pub(super) fn execute_effects(&mut self, effects: Vec<SequencedAction>) {
         for effect in effects {
             tracing::debug!(%effect, "effect");
-            let (runner, generation) = (self.runner.clone(), effect.generation);
+            let runner = self.runner.clone();
+            let generation = effect.generation;
             match effect.action {
                 Action::Report(report) => self.send_report(report),
                 Action::Prepare(task) => {
-                    let (attachments, progress) = (self.network_addresses(&task), self.progress_reporter(task.id.container(0)));
+                    let attachments = self.network_addresses(&task);
+                    let progress = self.progress_reporter(task.id.container(0));
                     self.spawn_step(task.id, generation, async move {
                     Some(match runner.prepare(&task, attachments, &progress).await {
                         Ok(()) => Observation::Prepared,
@@ -304,7 +306,8 @@ Observation::Unpreparable(format!("{error:#}"))
                 }
                 Action::Start(task) => {
                     let id = task.container(0);
-                    let (assigned, progress) = (self.worker.assigned_task(task).cloned(), self.progress_reporter(id));
+                    let assigned = self.worker.assigned_task(task).cloned();
+                    let progress = self.progress_reporter(id);
                     self.spawn_step(task, generation, async move {
                         // Report only failures here. After a successful start, an executor event reports the
                         // container's state.

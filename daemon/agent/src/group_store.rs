@@ -26,7 +26,8 @@ pub(super) fn layout_label(spec: &TaskSpec) -> Option<(String, String)> {
         ..ContainerSpec::new(&it.image)
     });
     spec.is_group().then(|| {
-        let (restart, on_node_loss) = (spec.restart.clone(), spec.on_node_loss);
+        let restart = spec.restart.clone();
+        let on_node_loss = spec.on_node_loss;
         let layout =
             TaskSpec { containers: containers.collect(), restart, on_node_loss, ..TaskSpec::default() };
         (LAYOUT_LABEL.to_owned(), STANDARD_NO_PAD.encode(pb::TaskSpec::from(&layout).encode_to_vec()))

@@ -113,7 +113,8 @@ impl AgentLoop {
     /// passes its status to the worker.
     pub(super) fn advance_group(&mut self, task: TaskId) {
         let Some(mut running) = self.groups.remove(&task) else { return };
-        let (now, before) = (Timestamp(boot_time_ms()), running.group.progress().clone());
+        let now = Timestamp(boot_time_ms());
+        let before = running.group.progress().clone();
         let has_lease = self.worker.lease_expiry().is_some_and(|until| until > now);
         let commands =
             running.group.advance(&self.observe_group(task, before.containers.len()), now, has_lease);
@@ -149,7 +150,8 @@ impl AgentLoop {
         while running.starts.try_join_next().is_some() {}
         commands.into_iter().for_each(|command| self.execute_command(task, command, &mut running.starts));
         running.deadline = running.group.next_deadline(now);
-        let (status, result) = (running.group.status(), running.group.result());
+        let status = running.group.status();
+        let result = running.group.result();
         running.was_live |= result.is_none();
         if result.is_some() && !std::mem::replace(&mut running.is_released, true) {
             self.release_group(task, running.was_live);
@@ -177,8 +179,10 @@ impl AgentLoop {
         let runner = self.runner.clone();
         match command {
             Command::Start(index) => {
-                let (id, assigned) = (task.container(index), self.worker.assigned_task(task).cloned());
-                let (progress, results) = (self.progress_reporter(id), self.observation_tx.clone());
+                let id = task.container(index);
+                let assigned = self.worker.assigned_task(task).cloned();
+                let progress = self.progress_reporter(id);
+                let results = self.observation_tx.clone();
                 starts.spawn(async move {
                     let started = async {
                         runner.executor.reset(&id.to_string()).await?;
@@ -220,7 +224,8 @@ impl AgentLoop {
     /// Removes the network and files that the containers of a stopped group shared. Other nodes are notified only if
     /// `has_just_stopped`, because otherwise its addresses may already belong to other tasks.
     fn release_group(&self, task: TaskId, has_just_stopped: bool) {
-        let (runner, sandbox) = (self.runner.clone(), task.to_string());
+        let runner = self.runner.clone();
+        let sandbox = task.to_string();
         let labels = runner.executor.inspect(&sandbox).map(|first| first.labels).unwrap_or_default();
         let addresses = task_runner::parse_network_addresses(&labels);
         rswarm_base::background::spawn(async move {

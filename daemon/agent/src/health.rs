@@ -164,7 +164,8 @@ impl HealthCheckers {
         } else if labels.contains_key(HEALTH_LABEL) {
             // Running without the check is better than never becoming healthy.
             tracing::error!(task = %id, "cannot decode the container's health check; treating the task as healthy");
-            let (observation_tx, healthy) = (self.observation_tx.clone(), Observation::Healthy);
+            let observation_tx = self.observation_tx.clone();
+            let healthy = Observation::Healthy;
             checkers.spawn(async move { drop(observation_tx.send((id, healthy)).await) });
         }
         if let Some(readiness) = decode_label::<pb::Readiness, Readiness>(labels, READINESS_LABEL) {
@@ -317,7 +318,8 @@ impl HealthChecker {
         if self.executor.is_paused(&self.container) {
             return None;
         }
-        let (probed_at, started_at) = (self.clock.now(), std::time::Instant::now());
+        let probed_at = self.clock.now();
+        let started_at = std::time::Instant::now();
         let probe = executor::Probe::from(probe);
         let mut probed = std::pin::pin!(self.executor.probe(&self.container, &probe, limit));
         let outcome = tokio::select! {

@@ -67,7 +67,8 @@ impl MountedVolumes {
             let new = || Arc::new(Self { volumes: volumes.clone(), container: Some(container.into()) });
             // The thread holds its own reference, so a mount that completes after the task's removal is unmounted.
             let this = mounted.get_or_insert_with(new).clone();
-            let (container, name) = (container.to_owned(), volume.name.clone());
+            let container = container.to_owned();
+            let name = volume.name.clone();
             let mount = move || this.volumes.mount(&container, &[name].into());
             let description = format!("volume {} ({})", volume.name, files.device);
             let server = files.server().unwrap_or(files.device);
@@ -92,7 +93,8 @@ impl Drop for MountedVolumes {
 /// Unmounts the volumes now, so that the same container's volumes can be mounted again afterwards.
 pub async fn unmount(mounted: Option<Arc<MountedVolumes>>) {
     if let Some(mut mounted) = mounted.and_then(Arc::into_inner) {
-        let (volumes, container) = (mounted.volumes.clone(), mounted.container.take());
+        let volumes = mounted.volumes.clone();
+        let container = mounted.container.take();
         let _ =
             rswarm_base::background::spawn_blocking(move || container.map(|id| volumes.unmount(&id))).await;
     }

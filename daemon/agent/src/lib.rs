@@ -227,7 +227,8 @@ impl Agent {
             newest_member_id: session::newest_member_id(&identity.managers),
             ..KnownManagers::default()
         }));
-        let (outbox, reconnect) = (Outbox::default(), Arc::new(Notify::new()));
+        let outbox = Outbox::default();
+        let reconnect = Arc::new(Notify::new());
         let hello_host = host_services.clone();
         let copies = NodeVolumes::new(host_services.volumes.clone(), executor.clone(), assignment.clone());
         let counter_path = dir.join("disk-counter");
@@ -248,7 +249,8 @@ impl Agent {
             message_tx: incoming_sender,
             managers: managers.clone(),
             build_hello: Box::new(move || {
-                let (hello_host, announced) = (hello_host.clone(), announced.clone());
+                let hello_host = hello_host.clone();
+                let announced = announced.clone();
                 Box::pin(async move {
                     pb::Hello {
                         hostname: rswarm_base::machine::hostname(),
@@ -368,7 +370,8 @@ impl Agent {
             route_ports::watch(executor.clone(), assignment.clone(), targets, agent.outbox.clone());
         tracker.spawn(stop.clone().run_until_cancelled_owned(port_checks));
         let session_stop = stop.child_token();
-        let (images, volumes) = (host_services.images.clone(), host_services.volumes.clone());
+        let images = host_services.images.clone();
+        let volumes = host_services.volumes.clone();
         tracker.spawn(session.maintain(session_stop.clone()));
         let backups = BackupService::start(BackupHost {
             access: rswarm_base::backups::Access::new(
@@ -498,7 +501,9 @@ impl Agent {
         });
         let addresses = addresses.collect::<Result<Vec<_>>>()?;
         let mut managers = self.managers.lock().unwrap_or_else(PoisonError::into_inner);
-        (managers.addresses, managers.leader_id, managers.rejection_reason) = (addresses, None, None);
+        managers.addresses = addresses;
+        managers.leader_id = None;
+        managers.rejection_reason = None;
         managers.newest_member_id = 0;
         drop(managers);
         self.reconnect_signal.notify_one();
@@ -565,8 +570,10 @@ impl Agent {
 
     /// The gRPC service `Agent`.
     pub fn node_api(&self) -> NodeApi {
-        let (executor, history) = (self.executor.clone(), self.usage_history.clone());
-        let (images, volumes) = (self.images.clone(), self.volumes.clone());
+        let executor = self.executor.clone();
+        let history = self.usage_history.clone();
+        let images = self.images.clone();
+        let volumes = self.volumes.clone();
         let usage_collector = UsageCollector::new(executor, images, volumes, history, self.run_dir.clone());
         NodeApi::new(
             self.host_services.clone(),

@@ -128,7 +128,8 @@ impl pb::agent_server::Agent for NodeApi {
     }
 
     async fn ask(&self, request: Request<pb::TaskActionRequest>) -> Reply<pb::TaskActionResponse> {
-        let (namespace, query) = (image_namespace::from_request(&request), request.into_inner());
+        let namespace = image_namespace::from_request(&request);
+        let query = request.into_inner();
         let id = container_id_for_task(&query.task)?;
         let kind = query.what();
         let mut response = pb::TaskActionResponse { task_id: query.task, ..Default::default() };
@@ -190,7 +191,8 @@ impl pb::agent_server::Agent for NodeApi {
         let status = self.overlay.status().await.map_err(|error| Status::unavailable(error.to_string()))?;
         let connected = status.peers.iter().filter(|peer| peer.connected);
         let requested = connected.map(|peer| async move {
-            let (sent, lost) = (peer.packets_sent, peer.packets_lost);
+            let sent = peer.packets_sent;
+            let lost = peer.packets_lost;
             let mut counts =
                 ProbeCounts { previously_sent: sent, previously_lost: lost, ..ProbeCounts::default() };
             for _ in 0..PROBE_ROUNDS {
@@ -216,7 +218,8 @@ impl pb::agent_server::Agent for NodeApi {
             peer_to_proto(status, counts)
         });
         let at = wall_clock::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let (at_ms, restarts) = (at.as_millis() as u64, status.restarts);
+        let at_ms = at.as_millis() as u64;
+        let restarts = status.restarts;
         let peers = peers.collect();
         // Omit problems with peers and data thread restarts, because the leader derives those from the metrics.
         let is_local =
@@ -290,7 +293,8 @@ impl pb::agent_server::Agent for NodeApi {
         &self,
         request: Request<pb::RemoveVolumesRequest>,
     ) -> Reply<pb::RemoveVolumesResponse> {
-        let (executor, volumes) = (self.host.executor.clone(), self.usage_collector.volumes());
+        let executor = self.host.executor.clone();
+        let volumes = self.usage_collector.volumes();
         let request = request.into_inner();
         let removed = rswarm_base::background::spawn_blocking(move || {
             set_volumes::remove(&executor, &volumes, &request)

@@ -32,8 +32,9 @@ pub fn apply(profile: &RuntimeOptions, node: IpAddr, resolv_conf: &str, request:
     }
     if profile.privileged {
         let request_options = &mut request.options;
-        (request_options.cap_add, request_options.cap_drop, request_options.new_privileges) =
-            (vec!["ALL".into()], Vec::new(), true);
+        request_options.cap_add = vec!["ALL".into()];
+        request_options.cap_drop = Vec::new();
+        request_options.new_privileges = true;
         request_options.seccomp = Seccomp::Unconfined;
         if request_options.apparmor.is_empty() {
             request_options.apparmor = RuntimeOptions::UNCONFINED.into();
@@ -132,7 +133,8 @@ pub fn journal_fields(task: &AssignedTask, spec: &ContainerSpec, id: &str) -> Ve
 /// # Errors
 /// If the limits refer to a device that does not exist on this node.
 pub fn resource_limits(resources: &TaskResources) -> Result<Limits> {
-    let (limits, bounds) = (&resources.limits, &resources.bounds);
+    let limits = &resources.limits;
+    let bounds = &resources.bounds;
     let nonzero = |amount: u64| Some(amount).filter(|amount| *amount > 0);
     let io = bounds.io.iter().map(|bound| {
         let (_, major, minor) = device_numbers(Path::new(&bound.device)).with_context(|| {

@@ -55,10 +55,12 @@ pub(super) async fn watch(
     targets: watch::Receiver<TargetPorts>,
     outbox: Outbox,
 ) {
-    let (mut open, mut was_closed) = (BTreeSet::<(TaskId, u16)>::new(), BTreeSet::new());
+    let mut open = BTreeSet::<(TaskId, u16)>::new();
+    let mut was_closed = BTreeSet::new();
     loop {
         sleep_coalesced(POLL_INTERVAL).await;
-        let (assignment, targets) = (assignment.borrow().clone(), targets.borrow().clone());
+        let assignment = assignment.borrow().clone();
+        let targets = targets.borrow().clone();
         open.retain(|(task, _)| assignment.tasks.contains_key(task));
         let mut closed = BTreeSet::new();
         for task in assignment.tasks.values().filter(|task| task.is_wanted()) {

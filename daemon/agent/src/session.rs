@@ -200,7 +200,8 @@ impl Outbox {
         let host = reports.host.as_mut().and_then(|(report, is_sent)| {
             (!std::mem::replace(is_sent, true)).then(|| Up::Host(report.clone()))
         });
-        let (load, wake) = (reports.load.take().map(Up::Load), reports.wake.take().map(Up::Wake));
+        let load = reports.load.take().map(Up::Load);
+        let wake = reports.wake.take().map(Up::Wake);
         [volumes, host, task_reports, table_ack, missed, certificate_report, load, wake]
             .into_iter()
             .flatten()
@@ -310,7 +311,8 @@ impl Session {
 
     async fn reconnect_loop(&mut self, stop: &CancellationToken) {
         let mut superseded = SupersededHistory::default();
-        let (mut attempt, mut timing) = (0usize, SessionTiming::default());
+        let mut attempt = 0usize;
+        let mut timing = SessionTiming::default();
         let mut failed: Option<(String, Instant)> = None;
         let mut connect_timeout = CONNECT_TIMEOUT.start;
         let mut backoff = RECONNECT_BACKOFF.start;
@@ -330,7 +332,8 @@ impl Session {
             let outcome = tokio::select! {
                 () = stop.cancelled() => return,
                 () = self.reconnect_signal.notified() => {
-                    (connect_timeout, backoff) = (CONNECT_TIMEOUT.start, RECONNECT_BACKOFF.start);
+                    connect_timeout = CONNECT_TIMEOUT.start;
+                    backoff = RECONNECT_BACKOFF.start;
                     continue;
                 }
                 outcome = self.run_session(&manager, connect_timeout.max(timing.connect_timeout()), &mut timing) => outcome,
@@ -376,7 +379,8 @@ impl Session {
                 }
             }
             if was_stable {
-                (connect_timeout, backoff) = (CONNECT_TIMEOUT.start, RECONNECT_BACKOFF.start);
+                connect_timeout = CONNECT_TIMEOUT.start;
+                backoff = RECONNECT_BACKOFF.start;
             }
             let jitter = timing.jitter(rswarm_proto::secret::random_bytes::<1>()[0]);
             tokio::select! {
@@ -413,7 +417,8 @@ impl Session {
 
     fn record_attempt(&self, node: &str, outcome: &Result<SessionOutcome>) {
         let mut managers = self.lock_managers();
-        let (responded, untrusted) = (outcome.is_ok(), outcome.as_ref().is_err_and(is_untrusted));
+        let responded = outcome.is_ok();
+        let untrusted = outcome.as_ref().is_err_and(is_untrusted);
         if untrusted {
             managers.untrusted.insert(node.to_owned())
         } else {
@@ -453,7 +458,8 @@ impl Session {
         let mut sequence = 0;
         // The sequence numbers and times of heartbeats that no leader has confirmed yet.
         let mut unconfirmed: VecDeque<(u64, Timestamp)> = VecDeque::new();
-        let (mut last, mut last_heartbeat) = (Instant::now(), Instant::now());
+        let mut last = Instant::now();
+        let mut last_heartbeat = Instant::now();
         let mut has_tolerated_stall = false;
         loop {
             // Handle incoming messages first, so that replies are batched.
@@ -484,7 +490,8 @@ impl Session {
                 }
                 message = down.message() => {
                     timing.record_message_gap(last.elapsed());
-                    (last, has_tolerated_stall) = (Instant::now(), false);
+                    last = Instant::now();
+                    has_tolerated_stall = false;
                     let Some(message) = message.context("connection lost")? else {
                         bail!("the leader closed the connection");
                     };
@@ -557,8 +564,8 @@ impl Session {
                 return Ok(());
             }
             Down::Managers(list) => {
-                let (remote_epoch, local_epoch) =
-                    (ClusterEpoch(list.epoch), self.member_status.borrow().epoch);
+                let remote_epoch = ClusterEpoch(list.epoch);
+                let local_epoch = self.member_status.borrow().epoch;
                 if remote_epoch.precedes(local_epoch) {
                     bail!(
                         "the manager belongs to cluster epoch {remote_epoch}, but the current epoch is {local_epoch}"
@@ -660,7 +667,8 @@ mod tests {
 
     #[test]
     fn a_delayed_attempt_is_distinguished_from_another_daemon() {
-        let (mut superseded, began) = (SupersededHistory::default(), Instant::now());
+        let mut superseded = SupersededHistory::default();
+        let began = Instant::now();
         let at = |seconds| began + Duration::from_secs(seconds);
         let late = [0, 1, 2, 3, 61, 62, 63, 64, 150]
             .map(|second| superseded.record_and_detect_duplicate(at(second)));

@@ -34,7 +34,8 @@ impl Default for SessionTiming {
 impl SessionTiming {
     /// Records the leader's reply to a heartbeat, and returns the interval for the next ones.
     pub(super) fn record_reply(&mut self, requested: Duration) -> Duration {
-        (self.longest_gap, self.timeouts) = (self.longest_gap.mul_f32(0.9), 0);
+        self.longest_gap = self.longest_gap.mul_f32(0.9);
+        self.timeouts = 0;
         self.interval = requested.clamp(HEARTBEAT_INTERVAL, HEARTBEAT_INTERVAL_MAX);
         self.interval
     }
@@ -83,7 +84,8 @@ mod tests {
 
     #[test]
     fn a_large_cluster_backs_off_after_timeouts_until_the_next_reply() {
-        let (mut timing, interval) = (SessionTiming::default(), Duration::from_millis(500));
+        let mut timing = SessionTiming::default();
+        let interval = Duration::from_millis(500);
         let delays = |it: &SessionTiming| (it.connect_timeout().as_secs(), it.jitter(u8::MAX).as_secs());
         timing.record_reply(interval);
         (0..20).for_each(|_| timing.record_failure(Duration::ZERO));
@@ -98,7 +100,8 @@ mod tests {
     fn only_large_clusters_wait_for_a_slow_leader_and_spread_their_attempts() {
         for (interval_ms, calm_ms, slow_ms, jitter_ms) in [(250, 1_500, 1_500, 0), (1_000, 2_500, 6_500, 750)]
         {
-            let (mut timing, interval) = (SessionTiming::default(), Duration::from_millis(interval_ms));
+            let mut timing = SessionTiming::default();
+            let interval = Duration::from_millis(interval_ms);
             timing.record_reply(interval);
             assert_eq!(timing.jitter(u8::MAX).as_millis(), jitter_ms);
             timing.record_message_gap(Duration::from_secs(2));

@@ -114,7 +114,8 @@ impl AgentLoop {
     pub(super) fn finish_evictions(&mut self) {
         for task in running_tasks(&self.runner.executor) {
             if self.runner.executor.is_evicted(&task_runner::container_id(task)) {
-                let (runner, grace) = (self.runner.clone(), self.stop_plan.grace_period(task));
+                let runner = self.runner.clone();
+                let grace = self.stop_plan.grace_period(task);
                 if self.track_group(task) {
                     self.stop_group(task, grace, Duration::ZERO);
                 } else {
@@ -142,8 +143,10 @@ impl AgentLoop {
 /// If a container survives SIGKILL. The others are stopped nevertheless.
 pub async fn stop_containers(executor: &Executor, run_dir: &Path) -> Result<()> {
     let plan = load_plan(run_dir).await;
-    let (mut remaining, mut signaled) = (running_tasks(executor), BTreeSet::new());
-    let (mut stops, mut errors) = (FuturesUnordered::new(), Vec::new());
+    let mut remaining = running_tasks(executor);
+    let mut signaled = BTreeSet::new();
+    let mut stops = FuturesUnordered::new();
+    let mut errors = Vec::new();
     loop {
         for task in plan.stoppable_tasks(&remaining).into_iter().filter(|task| signaled.insert(*task)) {
             let grace = plan.grace_period(task);
@@ -164,7 +167,8 @@ pub async fn stop_containers(executor: &Executor, run_dir: &Path) -> Result<()> 
 async fn stop_in_stages(executor: &Executor, task: TaskId, grace: Duration) -> Result<(), executor::Error> {
     let stages =
         super::group_store::task_layout(executor, task).map_or_else(|| vec![vec![0]], |it| it.start_stages());
-    let (started_at, mut results) = (std::time::Instant::now(), Vec::new());
+    let started_at = std::time::Instant::now();
+    let mut results = Vec::new();
     for stage in stages.into_iter().rev() {
         let remaining = grace.saturating_sub(started_at.elapsed());
         let stop = |index| async move {

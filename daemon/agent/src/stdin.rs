@@ -92,7 +92,8 @@ async fn write(
     mut chunks: mpsc::UnboundedReceiver<InputChunk>,
     sink: OutputSender,
 ) {
-    let (mut consumed, mut acknowledged) = (0, 0);
+    let mut consumed = 0;
+    let mut acknowledged = 0;
     while let Some(chunk) = chunks.recv().await {
         let InputChunk::Data(bytes, credit) = chunk else {
             let was_open = stdin.take().is_some();
@@ -148,7 +149,8 @@ impl PtyMaster {
 
     pub fn resize(&self, size: &pb::WindowSize) {
         let side = |size: u32| u16::try_from(size).unwrap_or(u16::MAX);
-        let (ws_row, ws_col) = (side(size.rows), side(size.columns));
+        let ws_row = side(size.rows);
+        let ws_col = side(size.columns);
         let size = Winsize { ws_row, ws_col, ws_xpixel: 0, ws_ypixel: 0 };
         // Fails once the terminal has hung up, which is harmless.
         let _ = rustix::termios::tcsetwinsize(self.0.get_ref().as_fd(), size);

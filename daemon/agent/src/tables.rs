@@ -219,7 +219,8 @@ mod tests {
     }
 
     fn tables(dir: &tempfile::TempDir) -> (TableManager, Outbox, Fake) {
-        let (outbox, path) = (Outbox::default(), dir.path().join("table.pb"));
+        let outbox = Outbox::default();
+        let path = dir.path().join("table.pb");
         let my_addr = SocketAddr::from(([192, 0, 2, 1], 2377));
         (
             TableManager::new(NodeId(1), my_addr, path, outbox.clone(), rswarm_base::gateway::channel().0),

@@ -118,7 +118,8 @@ impl TaskRunner {
         payloads: &super::payloads::OpenPayloads,
         progress: ProgressCallback<'_>,
     ) -> Result<()> {
-        let (id, sandbox) = (assigned_task.id.container(index).to_string(), assigned_task.id.to_string());
+        let id = assigned_task.id.container(index).to_string();
+        let sandbox = assigned_task.id.to_string();
         let task = &*assigned_task.for_container(index);
         let spec = &task.spec.containers[0];
         let followed_digest = self.follow_tag(task, spec).await;
@@ -132,7 +133,9 @@ impl TaskRunner {
             .pull(&task.service_name, &image_request)
             .await
             .map_err(|error| PullError(format!("{error:#}")))?;
-        let (store, holder, held) = (self.images.clone(), image_lease_holder(&id), image.clone());
+        let store = self.images.clone();
+        let holder = image_lease_holder(&id);
+        let held = image.clone();
         let (config, lower) = run_blocking(move || {
             store.acquire_lease(&holder, &held)?;
             Ok((store.config(&held)?, store.layer_dirs(&held)?))
@@ -236,7 +239,8 @@ impl TaskRunner {
         }
         // Volumes on other file systems are mounted on the node only until the container has its own mounts.
         let mounted = MountedVolumes::mount(&self.volumes, &id, names, progress).await?;
-        let (executor, volumes) = (self.executor.clone(), self.volumes.clone());
+        let executor = self.executor.clone();
+        let volumes = self.volumes.clone();
         // Spawned to avoid cancellation: an unmount during the start would give the container an empty directory.
         let started = rswarm_base::background::spawn(async move {
             let started = executor.start(&id).await;
@@ -260,8 +264,8 @@ impl TaskRunner {
 
     /// Updates one container. In a group, a container that is not running is updated when it starts.
     pub(super) async fn update_container(&self, assigned_task: &AssignedTask, index: usize) -> Result<()> {
-        let (id, task) =
-            (assigned_task.id.container(index).to_string(), &*assigned_task.for_container(index));
+        let id = assigned_task.id.container(index).to_string();
+        let task = &*assigned_task.for_container(index);
         if assigned_task.spec.is_group()
             && !matches!(self.executor.inspect(&id)?.state, executor::State::Running(_))
         {
@@ -282,7 +286,8 @@ impl TaskRunner {
     /// Signals the container to stop, and kills it after `grace`. The exit is reported as an event. If no container is
     /// running, returns the observation directly.
     pub(super) async fn stop_container(&self, id: ContainerId, grace: Duration) -> Option<Observation> {
-        let (task, id) = (id.task, id.to_string());
+        let task = id.task;
+        let id = id.to_string();
         let unknown_exit = Some(Observation::Ended { exit_code: None, error: String::new() });
         let container = self.executor.inspect(&id);
         if let Ok(executor::Container { state: executor::State::Running(running), .. }) = container
@@ -345,7 +350,8 @@ impl TaskRunner {
         }
         self.executor.remove(&id).await?;
         self.api_sockets.close(&id);
-        let (volumes, container) = (self.volumes.clone(), id.clone());
+        let volumes = self.volumes.clone();
+        let container = id.clone();
         let unmounted = rswarm_base::background::spawn_blocking(move || volumes.unmount(&container));
         unmounted.await.context("the volume store panicked")?;
         self.remove_anonymous_volumes(Some(id)).await
@@ -353,7 +359,8 @@ impl TaskRunner {
 
     /// Removes the unused anonymous volumes of one container, or of all containers.
     pub async fn remove_anonymous_volumes(&self, container: Option<String>) -> Result<()> {
-        let (volumes, executor) = (self.volumes.clone(), self.executor.clone());
+        let volumes = self.volumes.clone();
+        let executor = self.executor.clone();
         let in_use = move || executor.list().iter().flat_map(volume_reports::container_volumes).collect();
         let removed = rswarm_base::background::spawn_blocking(move || {
             volumes.remove_anonymous(container.as_deref(), in_use)
@@ -372,7 +379,8 @@ impl TaskRunner {
         };
         let namespace = rswarm_control::rules::images::image_namespace(user, *uses_private_images);
         let images = self.images.in_namespace(namespace);
-        let (store, name) = (images.clone(), reference.to_string());
+        let store = images.clone();
+        let name = reference.to_string();
         let may_be_private = *uses_private_images || reference.digest().is_some();
         let resolve = if may_be_private { Store::resolve } else { Store::resolve_shared };
         if let Ok(image) = run_blocking(move || resolve(&store, &name)).await {
@@ -473,7 +481,8 @@ impl TaskRunner {
         let owner = if request.id == container_id(task.id) { "" } else { spec.name.as_str() };
         self.expand_subpaths(task, spec, request)?;
         let declared = image_volume_mounts(config, spec, request)?;
-        let (mut pins, is_restricted) = (Vec::new(), spec.options.restricts_volumes);
+        let mut pins = Vec::new();
+        let is_restricted = spec.options.restricts_volumes;
         for mount in spec.mounts.iter().chain(&declared) {
             let Mount::Volume { source, target, read_only, no_copy, spec, upload, .. } = mount else {
                 continue;
@@ -484,7 +493,8 @@ impl TaskRunner {
                 request.mounts.push(executor::Mount::Bind { source, target: target.clone(), readonly: true });
                 continue;
             }
-            let (volumes, at) = (self.volumes.clone(), target.clone());
+            let volumes = self.volumes.clone();
+            let at = target.clone();
             let prefix = &task.storage.anonymous_prefix;
             let is_persistent =
                 source.is_empty() && !prefix.is_empty() && spec.options.is_empty() && !read_only;
@@ -519,7 +529,8 @@ impl TaskRunner {
             // up in the volume's root.
             let no_copy = *no_copy || request.options.subpaths.contains_key(target);
             let is_local = spec.options.is_empty() && !read_only;
-            let (layers, mut spec) = (request.lower_dirs.clone(), spec.clone());
+            let layers = request.lower_dirs.clone();
+            let mut spec = spec.clone();
             for value in spec.labels.values_mut().chain(spec.options.values_mut()) {
                 *value = placeholders.expand(value);
             }
@@ -530,7 +541,8 @@ impl TaskRunner {
             let restricted = (is_restricted && !source.is_empty()).then(|| spec.clone());
             let now = rswarm_base::clock::now().0;
             let ready = rswarm_base::background::spawn_blocking(move || {
-                let (at, image) = ((&*container, &*at), (!no_copy).then_some(&layers[..]));
+                let at = (&*container, &*at);
+                let image = (!no_copy).then_some(&layers[..]);
                 match name {
                     None => volumes.prepare_anonymous(&namespace, &spec, at, image, now),
                     Some(name) => {
@@ -543,7 +555,8 @@ impl TaskRunner {
             });
             let (name, mut source, pin) = ready.await.context("the volume store panicked")??;
             if let Some(declared) = restricted {
-                let (volumes, name) = (self.volumes.clone(), name.clone());
+                let volumes = self.volumes.clone();
+                let name = name.clone();
                 let found = rswarm_base::background::spawn_blocking(move || volumes.get(&name));
                 let found = found.await.context("the volume store panicked")??;
                 rswarm_control::admission::host_access::check_mounted_volume(
@@ -556,7 +569,8 @@ impl TaskRunner {
             if let Some(upload) = upload {
                 source = self.prepare_merge(task, (&name, upload), source, progress).await?;
             }
-            let (target, readonly) = (target.clone(), *read_only);
+            let target = target.clone();
+            let readonly = *read_only;
             request.local_volumes.extend(is_local.then(|| (name.clone(), source.clone())));
             request.labels.insert(format!("{}{:03}", volume::LABEL_PREFIX, pins.len()), name);
             request.mounts.push(executor::Mount::Bind { source, target, readonly });

@@ -24,7 +24,8 @@ impl TaskRunner {
         progress: ProgressCallback<'_>,
     ) -> Result<PathBuf> {
         self.fetch(upload, progress).await?;
-        let (store, digest) = (self.upload_fetcher.store().clone(), upload.digest.clone());
+        let store = self.upload_fetcher.store().clone();
+        let digest = upload.digest.clone();
         let tree =
             spawn_blocking(move || store.ensure_tree(&digest)).await.context("the upload store panicked")?;
         mount_source(tree.with_context(|| format!("cannot write the files of {}", upload.path))?, upload)
@@ -69,7 +70,9 @@ impl TaskRunner {
         volume: &str,
         upload: &Upload,
     ) -> Result<Option<PendingMerge>> {
-        let (volumes, name, digest) = (self.volumes.clone(), volume.to_owned(), upload.digest.clone());
+        let volumes = self.volumes.clone();
+        let name = volume.to_owned();
+        let digest = upload.digest.clone();
         let is_superseded = task.storage.superseded_uploads.contains(volume);
         let pending = spawn_blocking(move || {
             anyhow::Ok(match volumes.upload_target(&name)? {
@@ -85,9 +88,12 @@ impl TaskRunner {
 
     async fn merge(&self, volume: &str, upload: &Upload, progress: ProgressCallback<'_>) -> Result<()> {
         self.fetch(upload, progress).await?;
-        let (volumes, store) = (self.volumes.clone(), self.upload_fetcher.store().clone());
+        let volumes = self.volumes.clone();
+        let store = self.upload_fetcher.store().clone();
         // Pin the volume so that it cannot move during the merge, which continues even if the task is removed.
-        let (pin, name, upload) = (volumes.pin_volume(volume), volume.to_owned(), upload.clone());
+        let pin = volumes.pin_volume(volume);
+        let name = volume.to_owned();
+        let upload = upload.clone();
         let merged = spawn_blocking(move || {
             let _pin = pin;
             volumes.merge(&name, &store, &upload, rswarm_base::clock::now().0)

@@ -174,7 +174,8 @@ mod tests {
 
     #[test]
     fn a_clock_that_is_set_soon_after_the_machines_start_is_followed_at_once() {
-        let (clock, began) = (MonotonicClock(Mutex::new(None)), Instant::now());
+        let clock = MonotonicClock(Mutex::new(None));
+        let began = Instant::now();
         let is_synchronized: &dyn Fn() -> bool = &|| false;
         let after = |passed, wall, just_started: bool| {
             let at = began + Duration::from_millis(passed);
@@ -191,7 +192,8 @@ mod tests {
 
     #[test]
     fn a_clock_that_was_ahead_at_the_machines_start_is_followed_once_a_time_server_has_answered() {
-        let (clock, began) = (MonotonicClock(Mutex::new(None)), Instant::now());
+        let clock = MonotonicClock(Mutex::new(None));
+        let began = Instant::now();
         let after = |passed, wall, seen, is_synchronized: bool| {
             let at = began + Duration::from_millis(passed);
             let status = ClockStatus { just_started: true, is_synchronized: &|| is_synchronized };

@@ -48,7 +48,8 @@ pub fn add_unlock_key(sockets: &mut Sockets, key: &SecretString) -> io::Result<(
 
 /// Receives the unlock key from the previous daemon. The sockets are kept for the next call of [`receive`].
 pub fn receive_unlock_key(run_dir: &Path) -> Option<SecretString> {
-    let (mut sockets, mut bytes) = (receive(run_dir), [0; 256]);
+    let mut sockets = receive(run_dir);
+    let mut bytes = [0; 256];
     let length = rustix::io::read(sockets.remove(UNLOCK_KEY)?, &mut bytes).ok()?;
     *EARLY_SOCKETS.lock().unwrap_or_else(PoisonError::into_inner) = Some(sockets);
     String::from_utf8(bytes[..length].to_vec()).ok().map(SecretString)

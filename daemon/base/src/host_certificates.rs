@@ -14,7 +14,8 @@ const CLOCK_SKEW_SECONDS: u64 = 60;
 
 /// Returns the certificates that gateways can use, and the secret name and error of each unusable one.
 pub fn load_all(state: &State) -> (Vec<ParsedCertificate>, Vec<(String, String)>) {
-    let (mut usable, mut unusable) = (Vec::new(), Vec::new());
+    let mut usable = Vec::new();
+    let mut unusable = Vec::new();
     for content in state.contents().filter(|content| content.is_certificate()) {
         let Some(payload) = state.payload(content.current_version().1.payload) else { continue };
         let is_renewed = content.labels.contains_key(ACME_LABEL);

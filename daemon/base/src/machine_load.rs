@@ -25,8 +25,8 @@ impl CpuTicks {
 
     /// Returns the mean CPU usage since `earlier`, in nano-CPUs. `nano_cpus` is the machine's total capacity.
     pub fn used_since(self, earlier: Self, nano_cpus: u64) -> u64 {
-        let (busy, total) =
-            (self.busy.saturating_sub(earlier.busy), self.total.saturating_sub(earlier.total));
+        let busy = self.busy.saturating_sub(earlier.busy);
+        let total = self.total.saturating_sub(earlier.total);
         match total {
             0 => 0,
             total => (u128::from(nano_cpus) * u128::from(busy.min(total)) / u128::from(total)) as u64,

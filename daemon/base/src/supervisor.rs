@@ -105,7 +105,9 @@ fn record_panic(panic: &PanicHookInfo<'_>) {
         last_ms: now_ms,
     };
     let record = records.entry(key.clone()).or_insert_with(new);
-    (record.count, record.last_ms, record.message) = (record.count + 1, now_ms, message);
+    record.count += 1;
+    record.last_ms = now_ms;
+    record.message = message;
 }
 
 /// The crate that a source file belongs to: `netoverlay`, or `openraft-0.10.0`.
@@ -131,7 +133,8 @@ impl Supervised {
     /// Runs the component's work to completion. Returns true if it panicked and should restart, after waiting for a
     /// delay that grows with repeated panics.
     pub async fn run_catching_panic(&mut self, work: impl Future<Output = ()>) -> bool {
-        let (name, started_at) = (self.name, Instant::now());
+        let name = self.name;
+        let started_at = Instant::now();
         let is_first = !std::mem::replace(&mut self.has_begun, true);
         let work = async {
             if is_first {
@@ -200,7 +203,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_panicking_component_restarts_alone_and_the_panic_is_recorded() {
         install_panic_hook();
-        let (stop, begun) = (CancellationToken::new(), AtomicU32::new(0));
+        let stop = CancellationToken::new();
+        let begun = AtomicU32::new(0);
         let other = tokio::spawn(supervise("other part", stop.clone(), {
             let stop = stop.clone();
             move || stop.clone().cancelled_owned()
@@ -221,7 +225,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_component_that_panics_during_shutdown_is_not_restarted() {
-        let (stop, begun) = (CancellationToken::new(), AtomicU32::new(0));
+        let stop = CancellationToken::new();
+        let begun = AtomicU32::new(0);
         let work = || async {
             begun.fetch_add(1, Ordering::Relaxed);
             stop.cancel();

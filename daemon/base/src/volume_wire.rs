@@ -30,7 +30,9 @@ pub fn encode(change: Change) -> pb::FileChange {
             let attributes = attributes
                 .into_iter()
                 .map(|(name, value)| Attribute { name: name.into(), value: value.into() });
-            let (path, target, attributes) = (path.into(), target.into(), attributes.collect());
+            let path = path.into();
+            let target = target.into();
+            let attributes = attributes.collect();
             let (mtime_seconds, mtime_nanos) = mtime;
             What::Entry(pb::file_change::Entry {
                 path,

@@ -286,7 +286,8 @@ impl Cluster {
         request: &Request,
     ) -> Result<(RequestResult, u64), WriteError> {
         let work = async {
-            let (mut id_guard, mut object_guard) = (None, None);
+            let mut id_guard = None;
+            let mut object_guard = None;
             let mut admission_guard = Some(self.lock_admission().await);
             for _ in 0..RETRIES_MAX {
                 let state = self.view.state.load_full();
@@ -342,7 +343,8 @@ impl Cluster {
         request: &Request,
         now: Timestamp,
     ) -> Result<(Vec<Change>, RequestResult), WriteError> {
-        let (state, caller) = (state.clone(), self.caller.clone());
+        let state = state.clone();
+        let caller = self.caller.clone();
         let is_large = caller.is_some()
             && state.services().take(INLINE_OBJECTS_MAX).count() + declared_service_count(request)
                 >= INLINE_OBJECTS_MAX;

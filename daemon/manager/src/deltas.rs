@@ -257,7 +257,8 @@ impl DeltaPublisher {
         session_progress: &SessionProgress,
         due: &mut PendingChanges,
     ) {
-        let (last, now) = (last.clone(), state.clone());
+        let last = last.clone();
+        let now = state.clone();
         let computed = threads::run_with_priority(move || {
             let changes = endpoints::deltas_between(&last, &now);
             let parts: BTreeMap<DirectoryPart, Bytes> =
@@ -451,15 +452,18 @@ mod tests {
         let (changes, _) = admission::init(&State::default(), &init, NOW).expect("an empty state");
         cluster.commit(changes);
         for number in 0..nodes {
-            let (hostname, addr) = (format!("n{number}"), format!("192.0.2.{number}:2377"));
-            let (secret, description) = (SecretString("w".repeat(16)), description.clone());
+            let hostname = format!("n{number}");
+            let addr = format!("192.0.2.{number}:2377");
+            let secret = SecretString("w".repeat(16));
+            let description = description.clone();
             let availability = Availability::Active;
             let join = Request::Join(JoinRequest { secret, hostname, addr, availability, description });
             cluster.submit(&join);
         }
         let state = cluster.view.state();
         for node in state.nodes().filter(|node| node.availability == Availability::Active) {
-            let (hostname, addr) = (node.hostname.clone(), node.addr.clone());
+            let hostname = node.hostname.clone();
+            let addr = node.addr.clone();
             let description = description.clone();
             cluster.submit(&Request::OpenSession(admission::SessionRequest {
                 node: node.id,
@@ -476,11 +480,14 @@ mod tests {
     async fn a_small_service_reaches_its_nodes_while_all_are_busy_with_a_large_one() {
         let mut cluster = cluster(100);
         let state = cluster.view.state();
-        let (tables, session_progress) = (DeltaPublisher::new(state.clone()), SessionProgress::new([]));
+        let tables = DeltaPublisher::new(state.clone());
+        let session_progress = SessionProgress::new([]);
         let (report, mut reports) = mpsc::unbounded_channel();
         let sessions = state.nodes().map(|node| {
-            let (id, session_progress, report, tables) =
-                (node.id, &session_progress, report.clone(), &tables);
+            let id = node.id;
+            let session_progress = &session_progress;
+            let report = report.clone();
+            let tables = &tables;
             let wake = session_progress.open(id, 1).expect("there is no other");
             async move {
                 let mut index = 0;
@@ -534,7 +541,8 @@ mod tests {
         let tables = DeltaPublisher::new(Arc::default());
         let session_progress = SessionProgress::new([]);
         let (first, _) = tables.deltas_since(0);
-        let (one, another) = (NodeId(1), NodeId(2));
+        let one = NodeId(1);
+        let another = NodeId(2);
         let commit_delta = |node, parts: &[DirectoryPart]| {
             let parts = parts.iter().map(|part| (*part, Bytes::from_static(b"news"))).collect();
             let computed = Ok((AffectedNodes::These([node].into()), parts));

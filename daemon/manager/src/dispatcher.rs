@@ -107,14 +107,16 @@ impl Default for PendingReports {
 
 /// Proposes the collected reports for as long as this manager is the leader.
 pub async fn propose_reports(cluster: Cluster, reports: PendingReports, stop: CancellationToken) {
-    let (mut batch_window, mut deferred) = (BATCH_WINDOW[0], DeferredReports::default());
+    let mut batch_window = BATCH_WINDOW[0];
+    let mut deferred = DeferredReports::default();
     loop {
         tokio::select! {
             () = stop.cancelled() => return,
             () = tokio::time::sleep(Duration::from_secs(1)), if !deferred.is_empty() => {}
             () = reports.arrived.notified() => tokio::time::sleep(batch_window).await,
         }
-        let (mut proposed, state) = (0, cluster.state());
+        let mut proposed = 0;
+        let state = cluster.state();
         let storable = deferred.release(state.feature_level(), |task| state.task(task).is_some());
         if !storable.is_empty() {
             reports.requeue(storable);
@@ -207,7 +209,8 @@ impl pb::dispatcher_server::Dispatcher for Dispatcher {
             Some(pb::FromNode { what: Some(pb::from_node::What::Hello(hello)) }) => hello,
             _ => return Err(Status::invalid_argument("the first message of a session must be a hello")),
         };
-        let (accepts_deltas, (sender, receiver)) = (hello.follows_steps, mpsc::channel(16));
+        let accepts_deltas = hello.follows_steps;
+        let (sender, receiver) = mpsc::channel(16);
         let mut admission = Box::pin(queue::admit(manager.clone(), leadership.clone(), node, hello));
         let early = tokio::time::timeout(queue::RESPONSE_DELAY_MAX, &mut admission).await.ok().transpose()?;
         rswarm_base::background::spawn(async move {
@@ -271,7 +274,8 @@ impl pb::dispatcher_server::Dispatcher for Dispatcher {
             pb::GoodbyeRequest { abandons_volumes: true, .. } => admission::DataPolicy::Abandon,
             pb::GoodbyeRequest { .. } => admission::DataPolicy::Keep,
         };
-        let (before, request) = (manager.cluster().state(), admission::Request::Leave { node, force: false });
+        let before = manager.cluster().state();
+        let request = admission::Request::Leave { node, force: false };
         manager.cluster().admit(&request.with_data_policy(policy)).await?;
         let warnings =
             rswarm_control::reconcile::volumes::data_loss_warnings(&before, &manager.cluster().state(), node);

@@ -64,7 +64,8 @@ impl InternalRootCa {
             *cert.public_key().subject_public_key.data == *key.public_key_raw(),
             "the CA key does not match its certificate"
         );
-        let (valid, now) = (ca::validity(cert_pem)?, clock::now().0 / 1000);
+        let valid = ca::validity(cert_pem)?;
+        let now = clock::now().0 / 1000;
         ensure!(now < valid.end, "the CA certificate has expired");
         ensure!(valid.start <= now + BACKDATE.as_secs(), "the CA certificate is not valid yet");
         ensure!(Issuer::from_ca_cert_pem(cert_pem, key).is_ok(), "the CA certificate is unsupported");
@@ -102,8 +103,8 @@ async fn create(cluster: &Cluster) -> Result<()> {
     else {
         bail!("the root certificate was not stored");
     };
-    let (name, labels) =
-        (INTERNAL_CA_SECRET.to_owned(), [(INTERNAL_CA_SECRET.to_owned(), String::new())].into());
+    let name = INTERNAL_CA_SECRET.to_owned();
+    let labels = [(INTERNAL_CA_SECRET.to_owned(), String::new())].into();
     let secret = ContentSpec { kind: ContentKind::Secret, name, labels, template: false, payload };
     cluster.admit(&Request::CreateContent(secret)).await?;
     Ok(())
@@ -114,6 +115,7 @@ fn certificate_params(hosts: Vec<String>, name: &str, days: u32) -> Result<Certi
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, name);
     let now = UNIX_EPOCH + Duration::from_millis(clock::now().0);
-    (params.not_before, params.not_after) = ((now - BACKDATE).into(), (now + DAY * days).into());
+    params.not_before = (now - BACKDATE).into();
+    params.not_after = (now + DAY * days).into();
     Ok(params)
 }

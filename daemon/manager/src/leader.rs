@@ -192,7 +192,8 @@ pub async fn run_leader(cluster: Cluster, heartbeats: Arc<HeartbeatMonitor>, sto
             last_heartbeats.clone()
         };
         let mut moved_loop = control_loop;
-        let (started_at, snapshot) = (Instant::now(), state.clone());
+        let started_at = Instant::now();
+        let snapshot = state.clone();
         let reconcile_pass = move || {
             let plan = moved_loop.reconcile(&snapshot, &last_heartbeats, now);
             (plan, moved_loop)
@@ -208,15 +209,16 @@ pub async fn run_leader(cluster: Cluster, heartbeats: Arc<HeartbeatMonitor>, sto
                 Err(_) => return,
             },
         };
-        let (compute_time, changes) = (started_at.elapsed(), plan.changes.len());
+        let compute_time = started_at.elapsed();
+        let changes = plan.changes.len();
         control_loop.record_compute_time(compute_time);
         if !plan.changes.is_empty() {
             let committed = tokio::select! {
                 () = stop.cancelled() => return,
                 committed = commit_plan(&cluster, plan, now) => committed,
             };
-            let (compute_ms, took_ms) =
-                (compute_time.as_millis() as u64, started_at.elapsed().as_millis() as u64);
+            let compute_ms = compute_time.as_millis() as u64;
+            let took_ms = started_at.elapsed().as_millis() as u64;
             tracing::debug!(changes, compute_ms, took_ms, "reconcile pass");
             match committed {
                 Ok(()) => continue,

@@ -128,8 +128,8 @@ impl Manager {
         log_identity::check_before_open(&location.state_dir, location.member_id)?;
         let (fsm, view) = Fsm::new();
         let threads = threads::log_runtime().context("cannot start the Raft log threads")?;
-        let (config, transport) =
-            (location.config(), Arc::new(transport::GrpcTransport::new(dialer.clone())));
+        let config = location.config();
+        let transport = Arc::new(transport::GrpcTransport::new(dialer.clone()));
         let opened = threads.spawn(async move { Log::open(config, fsm, transport).await }).await;
         let log = opened
             .context("opening the manager's log was aborted")?
@@ -146,10 +146,13 @@ impl Manager {
     }
 
     fn run(log: Arc<Log>, view: StateView, dialer: Arc<Dialer>, threads: &Handle) -> Arc<Self> {
-        let (stop, tracker) = (CancellationToken::new(), TaskTracker::new());
+        let stop = CancellationToken::new();
+        let tracker = TaskTracker::new();
         // Open the Raft connections on the Raft log's runtime, because a connection is bound to the runtime that
         // created it.
-        let (to, task_dialer, until) = (log.clone(), dialer.clone(), stop.clone());
+        let to = log.clone();
+        let task_dialer = dialer.clone();
+        let until = stop.clone();
         let warm =
             move |purpose| keep_alive::keep_alive(to.clone(), task_dialer.clone(), purpose, until.clone());
         let calls = warm.clone();
@@ -160,7 +163,9 @@ impl Manager {
         tracker.spawn(supervisor::supervise("connections", stop.clone(), move || calls(Purpose::Calls)));
         let cluster = Cluster::new(log, view);
         let (sender, leadership) = watch::channel(None);
-        let (task_cluster, until, task_tracker) = (cluster.clone(), stop.clone(), tracker.clone());
+        let task_cluster = cluster.clone();
+        let until = stop.clone();
+        let task_tracker = tracker.clone();
         let leadership_task = move || {
             follow_leadership(
                 task_cluster.clone(),
@@ -276,21 +281,30 @@ async fn begin_leadership(
     ));
     let reports = dispatcher::PendingReports::new();
     // All components restart after a panic. Otherwise this manager would stay leader but do no work.
-    let (task_cluster, monitor, until) = (cluster.clone(), heartbeats.clone(), stop.clone());
+    let task_cluster = cluster.clone();
+    let monitor = heartbeats.clone();
+    let until = stop.clone();
     let run_leader = move || leader::run_leader(task_cluster.clone(), monitor.clone(), until.clone());
     tracker.spawn_on(supervisor::supervise("leader", stop.clone(), run_leader), threads);
-    let (task_cluster, until) = (cluster.clone(), stop.clone());
+    let task_cluster = cluster.clone();
+    let until = stop.clone();
     let membership = move || leader::reconcile_membership(task_cluster.clone(), until.clone());
     tracker.spawn(supervisor::supervise("managers", stop.clone(), membership));
-    let (task_cluster, from, until) = (cluster.clone(), reports.clone(), stop.clone());
+    let task_cluster = cluster.clone();
+    let from = reports.clone();
+    let until = stop.clone();
     let pump = move || dispatcher::propose_reports(task_cluster.clone(), from.clone(), until.clone());
     tracker.spawn(supervisor::supervise("reports", stop.clone(), pump));
     let ready = state.nodes().filter(|node| node.status == NodeStatus::Ready).map(|node| node.id);
     let session_progress = Arc::new(session_progress::SessionProgress::new(ready));
     let tables = Arc::new(deltas::DeltaPublisher::new(state.clone()));
-    let (publisher, woken, view) = (tables.clone(), session_progress.clone(), cluster.view().clone());
+    let publisher = tables.clone();
+    let woken = session_progress.clone();
+    let view = cluster.view().clone();
     let publish = move || {
-        let (publisher, woken, view) = (publisher.clone(), woken.clone(), view.clone());
+        let publisher = publisher.clone();
+        let woken = woken.clone();
+        let view = view.clone();
         async move { publisher.publish(view, &woken).await }
     };
     let publish = supervisor::supervise("tables", stop.clone(), publish);
@@ -303,11 +317,13 @@ async fn begin_leadership(
     );
     let orders = supervisor::supervise("certificates", stop.clone(), move || orders.clone().run());
     tracker.spawn(stop.clone().run_until_cancelled_owned(orders));
-    let (task_cluster, nodes) = (cluster.clone(), dialer.clone());
+    let task_cluster = cluster.clone();
+    let nodes = dialer.clone();
     let measure = move || volume_quotas::run(task_cluster.clone(), nodes.clone());
     let measure = supervisor::supervise("volume quotas", stop.clone(), measure);
     tracker.spawn(stop.clone().run_until_cancelled_owned(measure));
-    let (task_cluster, monitor) = (cluster.clone(), heartbeats.clone());
+    let task_cluster = cluster.clone();
+    let monitor = heartbeats.clone();
     let evaluate =
         supervisor::supervise("load", stop.clone(), move || load::run(task_cluster.clone(), monitor.clone()));
     tracker.spawn(stop.clone().run_until_cancelled_owned(evaluate));
@@ -319,7 +335,9 @@ async fn begin_leadership(
     });
     tracker.spawn(stop.clone().run_until_cancelled_owned(manager_list_updater));
     let leader_lease = leader_lease::LeaderLease::default();
-    let (task_cluster, lease, until) = (cluster.clone(), leader_lease.clone(), stop.clone());
+    let task_cluster = cluster.clone();
+    let lease = leader_lease.clone();
+    let until = stop.clone();
     let request = move || lease.clone().run(task_cluster.clone(), term, until.clone());
     tracker.spawn(supervisor::supervise("leases", stop.clone(), request));
     Some(Arc::new(Leadership {

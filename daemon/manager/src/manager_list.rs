@@ -34,7 +34,8 @@ pub struct ManagerList {
 impl ManagerList {
     /// Builds the list from the cluster's current state.
     pub fn from_cluster(cluster: &Cluster) -> Self {
-        let (state, status) = (cluster.state(), cluster.log().status());
+        let state = cluster.state();
+        let status = cluster.log().status();
         Self {
             managers: state
                 .nodes()
@@ -104,7 +105,8 @@ fn wall_ms() -> u64 {
 
 /// Keeps the manager list up to date until the future is dropped.
 pub async fn keep_updated(cluster: Cluster, manager_list: watch::Sender<Arc<ManagerList>>) {
-    let (mut status, mut index) = (cluster.log().watch(), cluster.view().watch());
+    let mut status = cluster.log().watch();
+    let mut index = cluster.view().watch();
     let mut before: Option<Arc<State>> = None;
     let mut ticked = false;
     let mut previous_key = None;
@@ -139,7 +141,8 @@ pub async fn keep_updated(cluster: Cluster, manager_list: watch::Sender<Arc<Mana
                 is_changed
             });
         }
-        (before, previous_key) = (Some(state), Some(key));
+        before = Some(state);
+        previous_key = Some(key);
         ticked = tokio::select! {
             changed = status.changed() => if changed.is_err() { return } else { false },
             changed = index.changed() => if changed.is_err() { return } else { false },

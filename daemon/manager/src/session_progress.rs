@@ -341,7 +341,8 @@ impl SessionProgress {
     fn update_sessions(&self, modify: impl FnOnce(&mut Sessions)) {
         let mut sessions = self.lock();
         modify(&mut sessions);
-        let (settled, lagging) = (sessions.settled_index(), sessions.lagging_count);
+        let settled = sessions.settled_index();
+        let lagging = sessions.lagging_count;
         self.settled_index.send_if_modified(|current| std::mem::replace(current, settled) != settled);
         self.lagging_count.send_if_modified(|current| std::mem::replace(current, lagging) != lagging);
     }

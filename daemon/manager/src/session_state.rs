@@ -62,7 +62,8 @@ impl SessionState {
     /// Returns the assignment update for the node, if any, and whether the update stops a task. Only a session's first
     /// update can stop tasks; later stops are deferred, see [`Self::deferred_stops`].
     pub fn assignment_update(&mut self, state: &State, node: NodeId) -> (Option<Down>, bool) {
-        let (is_first, generation) = (self.assignment.is_none(), state.applied_index());
+        let is_first = self.assignment.is_none();
+        let generation = state.applied_index();
         let mut changes = self.assignment.get_or_insert_default().update(state, node);
         let has_stops = is_first && changes.tasks.iter().any(AssignedTask::should_stop);
         if !is_first {
@@ -93,7 +94,8 @@ impl SessionState {
 
     /// The message that stops the first batch of deferred tasks, excluding those that have exited in the meantime.
     pub fn take_deferred_stops(&mut self) -> Option<Down> {
-        let (deferred, assignment) = (self.deferred_stops.pop_front()?, self.assignment.as_ref()?);
+        let deferred = self.deferred_stops.pop_front()?;
+        let assignment = self.assignment.as_ref()?;
         let tasks = deferred.tasks.iter().filter_map(|task| assignment.tasks.get(task));
         let tasks = tasks.filter(|task| task.should_stop()).cloned().collect();
         let changes = AssignmentDelta { tasks, ..AssignmentDelta::default() };
@@ -112,7 +114,8 @@ impl SessionState {
     ) -> Result<Option<pb::TableUpdate>, JoinError> {
         let deltas = deltas.filter(|_| self.generation != 0);
         if deltas.is_none() {
-            (self.generation, self.subscribed_parts) = (0, BTreeSet::new());
+            self.generation = 0;
+            self.subscribed_parts = BTreeSet::new();
         }
         let networks = self.assignment.iter().flat_map(|assignment| assignment.networks.keys().copied());
         let mut needed = endpoints::required_parts(networks, latest.is_published);
@@ -303,9 +306,11 @@ mod tests {
         let mut bed = Testbed::new();
         let tables = DeltaPublisher::new(Arc::new(bed.state.clone()));
         let session_progress = SessionProgress::new([]);
-        let (mut each, mut some, mut old) =
-            (SessionState::default(), SessionState::default(), SessionState::default());
-        let (mut by_each, mut by_some) = (DirectoryReplica::default(), DirectoryReplica::default());
+        let mut each = SessionState::default();
+        let mut some = SessionState::default();
+        let mut old = SessionState::default();
+        let mut by_each = DirectoryReplica::default();
+        let mut by_some = DirectoryReplica::default();
         let mut whole = None;
         let mut sizes = Vec::new();
         for round in 0..100 {
@@ -351,7 +356,8 @@ mod tests {
                 assert_eq!(by_some.table_for_node(bed.node), now);
             }
         }
-        let (first, last) = (sizes[1], sizes[99]);
+        let first = sizes[1];
+        let last = sizes[99];
         assert!(last < first * 2, "what is told grows with what changed, not with what there is: {sizes:?}");
 
         // A node that could not apply a delta.

@@ -99,8 +99,8 @@ mod tests {
 
     #[test]
     fn blocking_threads_do_not_inherit_the_priority() {
-        let (runtime, priority) =
-            (build_priority_runtime("test", 1).unwrap(), || getpriority_process(None).unwrap());
+        let runtime = build_priority_runtime("test", 1).unwrap();
+        let priority = || getpriority_process(None).unwrap();
         let from_worker =
             runtime.spawn(async move { rswarm_base::background::spawn_blocking(priority).await });
         assert_eq!(runtime.block_on(from_worker).unwrap().unwrap(), priority());

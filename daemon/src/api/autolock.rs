@@ -42,8 +42,8 @@ impl pb::autolock_server::Autolock for Control {
         &self,
         _: Request<pb::ListPendingManagersRequest>,
     ) -> Reply<pb::ListPendingManagersResponse> {
-        let (state, mut response) =
-            (self.read_linearizable().await?, pb::ListPendingManagersResponse::default());
+        let state = self.read_linearizable().await?;
+        let mut response = pb::ListPendingManagersResponse::default();
         for (node, message) in pending_managers(&state) {
             response.messages.push(format!("manager {} {message}", node.hostname));
             response.is_progressing |= matches!(node.status, NodeStatus::Ready | NodeStatus::Unknown);

@@ -169,7 +169,8 @@ impl Local {
         let progress = sender.clone();
         let report = Arc::new(move |step| drop(progress.try_send(Ok(event(What::Progress(step))))));
         rswarm_base::background::spawn(async move {
-            let (host, source) = (&self.daemon.host_services, request.source.unwrap_or_default());
+            let host = &self.daemon.host_services;
+            let source = request.source.unwrap_or_default();
             let download = async {
                 tokio::select! {
                     backup = cluster_backup::download(host, source, &request.snapshot, report) => backup,
@@ -221,7 +222,8 @@ impl Local {
         let services = count_services(&state);
         let cluster = state.cluster().context("the backup contains no cluster")?.clone();
         let (key_pem, csr) = ca::generate_key_and_csr()?;
-        let (node, cluster_id) = (node.to_string(), cluster.id.to_string());
+        let node = node.to_string();
+        let cluster_id = cluster.id.to_string();
         let (cert_pem, cross_pem) = super::join::sign(&cluster, &node, &csr)?;
         let (_, manager_token) = local::format_join_tokens(&cluster.ca_cert_pem, &cluster.tokens)?;
         let identity = Identity {

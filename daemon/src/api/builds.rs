@@ -36,7 +36,8 @@ pub fn server(daemon: Arc<Daemon>, stop: CancellationToken) -> Service {
 impl Builds for BuildService {
     async fn build(&self, request: Request<Streaming<pb::BuildInput>>) -> Reply<Stream<pb::BuildOutput>> {
         let call = LocalCall::new(&self.daemon, &request)?;
-        let (images, stop) = (call.writable_images()?, self.stop.clone());
+        let images = call.writable_images()?;
+        let stop = self.stop.clone();
         let builder = builder_for(&call, &images).await?;
         let input = Box::pin(request.into_inner().map_while(Result::ok));
         let mut outputs =
@@ -73,7 +74,8 @@ impl Builds for BuildService {
         let member = self.daemon.member()?;
         let images = LocalCall::new(&self.daemon, &request)?.writable_images()?;
         if images.namespace().is_some() {
-            let (images, name) = (images.clone(), request.get_ref().reference.clone());
+            let images = images.clone();
+            let name = request.get_ref().reference.clone();
             let has_image = spawn_blocking(move || images.has_image(&name.parse()?)).await;
             if !matches!(has_image, Ok(Ok(true))) {
                 return Err(Status::not_found(
@@ -102,7 +104,8 @@ impl Builds for BuildService {
 }
 
 async fn builder_for(call: &LocalCall, images: &Store) -> Result<Builder, Status> {
-    let (builder, images) = (call.host().builder.clone(), images.clone());
+    let builder = call.host().builder.clone();
+    let images = images.clone();
     let opened = spawn_blocking(move || builder.for_namespace(images.namespace())).await;
     opened.map_err(Into::into).flatten().map_err(error_status)
 }

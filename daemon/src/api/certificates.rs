@@ -15,7 +15,8 @@ impl Control {
         &self,
         request: Request<pb::RenewCertificatesRequest>,
     ) -> Result<pb::RenewCertificatesResponse, Status> {
-        let (request_id, state) = (request_id(&request)?, self.read_linearizable().await?);
+        let request_id = request_id(&request)?;
+        let state = self.read_linearizable().await?;
         let host = Some(request.get_ref().host.as_str()).filter(|host| !host.is_empty());
         let hosts_to_renew = certificates::hosts_to_renew(&state, &covered_names(&state), host, clock::now())
             .map_err(rejected)?;

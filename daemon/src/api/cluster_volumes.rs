@@ -24,7 +24,8 @@ pub(super) fn list(state: &View) -> Result<pb::ListClusterVolumesResponse, Statu
             copy: Some(copy.into()),
             stale: listing.is_stale(*node, copy),
         });
-        let (copies, volume) = (copies.collect(), listing.volume.as_deref().map(Into::into));
+        let copies = copies.collect();
+        let volume = listing.volume.as_deref().map(Into::into);
         Listed { name: listing.name, volume, copies, services: listing.services }
     });
     let node_names = state.nodes().map(|node| (node.id.to_string(), node.hostname.clone())).collect();

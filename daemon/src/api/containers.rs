@@ -59,7 +59,8 @@ impl pb::containers_server::Containers for ContainersService {
             containers::add_health_logs(agent, &mut response.containers);
         }
         for container in response.containers.iter_mut().filter(|_| sizes) {
-            let (executor, id) = (self.daemon.host_services.executor.clone(), container.task.clone());
+            let executor = self.daemon.host_services.executor.clone();
+            let id = container.task.clone();
             container.layer_bytes =
                 super::volumes::walk_tree(move || executor.writable_layer_bytes(&id)).await;
         }
@@ -117,7 +118,8 @@ impl pb::containers_server::Containers for ContainersService {
         &self,
         request: Request<pb::WatchActivityRequest>,
     ) -> Reply<Stream<pb::EventBatch>> {
-        let (daemon, call) = (self.daemon.clone(), LocalCall::new(&self.daemon, &request)?);
+        let daemon = self.daemon.clone();
+        let call = LocalCall::new(&self.daemon, &request)?;
         let (mut events, mut live_events) =
             daemon.host_services.activity.subscribe(request.get_ref().since_ms);
         let (sender, receiver) = mpsc::channel(EVENT_BUFFER);
@@ -174,7 +176,8 @@ impl pb::containers_server::Containers for ContainersService {
 
     async fn enter(&self, request: Request<Streaming<pb::EnterInput>>) -> Reply<Stream<pb::EnterOutput>> {
         let call = LocalCall::new(&self.daemon, &request)?;
-        let (member, mut input) = (self.daemon.member()?, request.into_inner());
+        let member = self.daemon.member()?;
+        let mut input = request.into_inner();
         let Some(pb::EnterInput { what: Some(Input::Open(mut open)) }) = input.message().await? else {
             return Err(Status::invalid_argument("the first message must open the stream"));
         };
@@ -195,7 +198,8 @@ impl pb::containers_server::Containers for ContainersService {
 
     async fn ask(&self, request: Request<pb::TaskActionRequest>) -> Reply<pb::TaskActionResponse> {
         let call = LocalCall::new(&self.daemon, &request)?;
-        let (member, mut query) = (self.daemon.member()?, request.into_inner());
+        let member = self.daemon.member()?;
+        let mut query = request.into_inner();
         let action = match query.what() {
             What::Top | What::Stats => Action::ReadMetrics,
             What::Unspecified | What::Pause | What::Unpause | What::Kill | What::Stop => Action::SignalTask,
@@ -209,10 +213,8 @@ impl pb::containers_server::Containers for ContainersService {
             let verb = query.what().as_str_name().to_lowercase();
             call.audit(&format!("task.{verb}"), Some(namespace_of(&name)), &name, "");
         }
-        let (api, request) = (
-            member.agent().node_api(),
-            image_namespace::request(query, commit_namespace(&call.caller, &name)),
-        );
+        let api = member.agent().node_api();
+        let request = image_namespace::request(query, commit_namespace(&call.caller, &name));
         api.ask(request).await
     }
 }

@@ -45,7 +45,8 @@ impl Control {
         let request_id = request_id(&request)?;
         let mut request = request.into_inner();
         let before = self.read_linearizable().await?;
-        let (repeated, has_bytes) = (is_already_applied(&before, request_id), !request.payload.is_empty());
+        let repeated = is_already_applied(&before, request_id);
+        let has_bytes = !request.payload.is_empty();
         let content = find_content(&before, kind(request.kind())?, &request.content).map_err(rejected)?.id;
         request.content = content.to_string();
         let author = std::mem::take(&mut request.author);
@@ -66,12 +67,14 @@ impl Control {
     ) -> Result<pb::RemoveContentResponse, Status> {
         let request_id = request_id(&request)?;
         let request = request.into_inner();
-        let (kind, state) = (kind(request.kind())?, self.read_linearizable().await?);
+        let kind = kind(request.kind())?;
+        let state = self.read_linearizable().await?;
         if is_already_applied(&state, request_id) {
             return Ok(pb::RemoveContentResponse { id: request.content.clone(), name: request.content });
         }
         let content = find_content(&state, kind, &request.content).map_err(rejected)?;
-        let (id, name) = (content.id.to_string(), content.name.clone());
+        let id = content.id.to_string();
+        let name = content.name.clone();
         self.admit(request_id, AdmissionRequest::RemoveContent { kind, content: id.clone() }).await?;
         Ok(pb::RemoveContentResponse { id, name })
     }

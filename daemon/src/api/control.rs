@@ -73,8 +73,9 @@ impl Control {
     /// Creates a service that acts as a cluster admin, and calls `member` on each request to get the node's current
     /// cluster membership.
     pub fn new(member: Arc<dyn Fn() -> Option<Arc<Member>> + Send + Sync>) -> Self {
-        let (member_for_manager, member_for_dialer, member_for_host) =
-            (member.clone(), member.clone(), member.clone());
+        let member_for_manager = member.clone();
+        let member_for_dialer = member.clone();
+        let member_for_host = member.clone();
         let member_for_agent = member.clone();
         Self {
             caller: Arc::new(Caller::root()),
@@ -233,7 +234,8 @@ fn update_service_response(
         state.service(before.id).map_or((0, 0), |service| (entry.version(service), service.revision));
     let changed = repeated
         || state.service(before.id).is_none_or(|service| service.meta.version != before.meta.version);
-    let (id, images) = (before.id.to_string(), Vec::new());
+    let id = before.id.to_string();
+    let images = Vec::new();
     pb::UpdateServiceResponse { id, changed, warnings, version, revision, images }
 }
 
@@ -527,7 +529,8 @@ impl pb::control_server::Control for Control {
             return Ok(Response::new(pb::UpdateNetworkResponse { id: id.to_string(), name }));
         }
         let network = find_network(&*self.read_linearizable().await?, &network).map_err(rejected)?;
-        let (id, name) = (network.id.to_string(), network.name.clone());
+        let id = network.id.to_string();
+        let name = network.name.clone();
         let isolated = isolated.unwrap_or(network.isolated);
         self.admit(request_id, AdmissionRequest::UpdateNetwork { network: id.clone(), isolated }).await?;
         Ok(Response::new(pb::UpdateNetworkResponse { id, name }))
@@ -538,12 +541,14 @@ impl pb::control_server::Control for Control {
         request: Request<pb::RemoveNetworkRequest>,
     ) -> Reply<pb::RemoveNetworkResponse> {
         let request_id = request_id(&request)?;
-        let (network, state) = (request.into_inner().network, self.read_linearizable().await?);
+        let network = request.into_inner().network;
+        let state = self.read_linearizable().await?;
         if is_already_applied(&state, request_id) {
             return Ok(Response::new(pb::RemoveNetworkResponse { id: network.clone(), name: network }));
         }
         let network = find_network(&state, &network).map_err(rejected)?;
-        let (id, name) = (network.id.to_string(), network.name.clone());
+        let id = network.id.to_string();
+        let name = network.name.clone();
         self.admit(request_id, AdmissionRequest::RemoveNetwork { network: id.clone() }).await?;
         Ok(Response::new(pb::RemoveNetworkResponse { id, name }))
     }
@@ -677,7 +682,9 @@ impl pb::control_server::Control for Control {
         request: Request<pb::CountProblemsRequest>,
     ) -> Reply<pb::CountProblemsResponse> {
         let view_state = self.read_state(&request).await?;
-        let (member, manager, caller) = (self.member()?, self.manager()?, self.caller.clone());
+        let member = self.member()?;
+        let manager = self.manager()?;
+        let caller = self.caller.clone();
         let state = view_state.state.clone();
         let count = move || super::status::count_problems(&member, &manager, &caller, &state);
         let counts = rswarm_base::background::DIAGNOSTICS.run(count).await;
@@ -685,7 +692,8 @@ impl pb::control_server::Control for Control {
     }
 
     async fn search_logs(&self, request: Request<pb::SearchLogsRequest>) -> Reply<Stream<pb::LogLine>> {
-        let (state, request) = (self.read_linearizable().await?, request.into_inner());
+        let state = self.read_linearizable().await?;
+        let request = request.into_inner();
         let authorize = |service: &str| self.authorize_object(Action::ReadLogs, service);
         let view = self.cluster()?.unrestricted().view().clone();
         let removed =

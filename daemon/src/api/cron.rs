@@ -85,14 +85,16 @@ impl Control {
         request: Request<pb::PutCronJobRequest>,
         is_update: bool,
     ) -> Reply<pb::PutCronJobResponse> {
-        let (request_id, origin_node) = (request_id(&request)?, self.origin_node(&request));
+        let request_id = request_id(&request)?;
+        let origin_node = self.origin_node(&request);
         let pb::PutCronJobRequest { spec, job, networks, version } = request.into_inner();
         let spec = spec.ok_or_else(|| Status::invalid_argument("spec: is missing"))?;
         let spec =
             CronSpec::try_from(spec).map_err(|error| Status::invalid_argument(format!("spec.{error}")))?;
         let mut job = Box::new(parse_spec(job)?);
         self.authorize_object(Action::WriteCronJob, &job.name)?;
-        let (name, state) = (job.name.clone(), self.read_linearizable().await?);
+        let name = job.name.clone();
+        let state = self.read_linearizable().await?;
         if is_already_applied(&state, request_id) {
             return put_response(&state, &name, Vec::new());
         }

@@ -112,7 +112,8 @@ impl Control {
         if self.caller().is_cluster_admin() {
             return Ok(());
         }
-        let (member, state) = (self.member()?, self.cluster()?.unrestricted().state());
+        let member = self.member()?;
+        let state = self.cluster()?.unrestricted().state();
         let mut mounted = BTreeSet::new();
         for (spec, before) in submitted_specs(&state, &mut operation.clone()) {
             let previous: Vec<_> =

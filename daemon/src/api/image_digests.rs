@@ -76,7 +76,8 @@ impl Control {
         on_denial: OnDenial,
     ) -> Result<ResolvedImages, tonic::Status> {
         let mut resolution = ResolvedImages::default();
-        let (state, caller) = (self.cluster()?.unrestricted().state(), self.caller());
+        let state = self.cluster()?.unrestricted().state();
+        let caller = self.caller();
         let name = before.map_or(&spec.name, |before| &before.name).clone();
         let includes_private = image_access::allows_private_images(&state, caller, spec);
         let namespace = rswarm_control::rules::images::image_namespace(&name, includes_private);
@@ -243,7 +244,8 @@ impl Control {
 
     /// The digest for a container's image name if private images are ignored.
     pub(super) async fn shared_digest(&self, namespace: &str, container: &ContainerSpec) -> Option<String> {
-        let (own_id, reference) = ((self.local_node_id)(), container.image.parse::<Reference>().ok()?);
+        let own_id = (self.local_node_id)();
+        let reference = container.image.parse::<Reference>().ok()?;
         let lookup =
             ImageLookup { origin_node: &own_id, namespace: Some(namespace), includes_private: false };
         Some(self.choose_image(lookup, container, &reference).await.ok()?.image.digest)
@@ -282,7 +284,8 @@ impl Control {
         namespace: Option<&str>,
         name: &Reference,
     ) -> Option<Digest> {
-        let (own_id, name) = ((self.local_node_id)(), name.to_string());
+        let own_id = (self.local_node_id)();
+        let name = name.to_string();
         let lookup = ImageLookup { origin_node: &own_id, namespace, includes_private: true };
         let mut lookups = Vec::new();
         for manager in state.nodes().filter(|node| is_ready_manager(node) && node.id.to_string() != own_id) {

@@ -152,7 +152,8 @@ impl Control {
         let node = manager.id.to_string();
         let namespace = lookup.namespace.filter(|_| lookup.includes_private);
         let local = if node == (self.local_node_id)() {
-            let (images, name) = ((self.host_services)()?.images.in_namespace(namespace), name.to_owned());
+            let images = (self.host_services)()?.images.in_namespace(namespace);
+            let name = name.to_owned();
             rswarm_base::background::spawn_blocking(move || images.find_stored_image(&name)).await.ok()??
         } else {
             let channel = self.dialer().ok()?.channel(&node, &manager.addr, Purpose::Calls).ok()?;

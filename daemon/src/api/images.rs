@@ -88,7 +88,8 @@ pub(super) async fn inspect(call: LocalCall, names: Vec<String>) -> Result<Vec<p
 
 /// Adds a name to an image.
 pub(super) async fn tag(call: LocalCall, request: pb::TagImageRequest) -> Result<()> {
-    let (store, activity) = (call.writable_images()?, call.host().activity.clone());
+    let store = call.writable_images()?;
+    let activity = call.host().activity.clone();
     blocking(move || {
         let target: Reference = request.target.parse()?;
         anyhow::ensure!(
@@ -116,7 +117,8 @@ pub(super) async fn prune(
     call: LocalCall,
     request: pb::PruneImagesRequest,
 ) -> Result<pb::PruneImagesResponse> {
-    let (store, activity) = (call.writable_images()?, call.host().activity.clone());
+    let store = call.writable_images()?;
+    let activity = call.host().activity.clone();
     blocking(move || {
         let unwanted = |image: &Image, config: &ImageConfig| {
             let image_created_ms =
@@ -220,7 +222,8 @@ pub(super) fn pull(call: LocalCall, request: &pb::PullImageRequest) -> Result<Pr
     let (sender, receiver) = mpsc::channel(64);
     rswarm_base::background::spawn(async move {
         let existing = store.resolve(&reference.to_string()).ok();
-        let (sizes, steps) = (Mutex::new(BTreeMap::new()), sender.clone());
+        let sizes = Mutex::new(BTreeMap::new());
+        let steps = sender.clone();
         // A slow client misses progress updates, but never the last one.
         let report = |progress| {
             for step in to_progress(progress, &sizes, &PULL_STATUSES) {
@@ -269,7 +272,8 @@ pub(super) fn push(call: LocalCall, request: &pb::PushImageRequest) -> Result<Pr
     let registries = call.registries_for(store.namespace(), &reference, &request.credentials)?;
     let (sender, receiver) = mpsc::channel(64);
     rswarm_base::background::spawn(async move {
-        let (sizes, steps) = (Mutex::new(BTreeMap::new()), sender.clone());
+        let sizes = Mutex::new(BTreeMap::new());
+        let steps = sender.clone();
         let report = move |progress| {
             for step in to_progress(progress, &sizes, &PUSH_STATUSES) {
                 let _ = steps.try_send(Ok(step));
@@ -400,7 +404,8 @@ pub(super) async fn load(call: LocalCall, chunks: Streaming<pb::LoadImageChunk>)
 
 /// Removes an image name, and deletes the image if that was its last name.
 pub(super) async fn remove(call: LocalCall, name: String, force: bool) -> Result<pb::RemoveImageResponse> {
-    let (store, activity) = (call.writable_images()?, call.host().activity.clone());
+    let store = call.writable_images()?;
+    let activity = call.host().activity.clone();
     blocking(move || {
         let image = store.resolve(&name)?;
         store.remove(&name, force)?;

@@ -135,7 +135,8 @@ impl pb::local_server::Local for Local {
     }
 
     async fn status(&self, request: Request<pb::StatusRequest>) -> Reply<pb::StatusResponse> {
-        let (caller, request) = (self.local_call(&request)?.caller, request.into_inner());
+        let caller = self.local_call(&request)?.caller;
+        let request = request.into_inner();
         if let Some(member) = self.daemon.member().ok().filter(|_| !request.brief) {
             // Refresh the network checks, in case a port has just failed to open. The timeout keeps a busy overlay from
             // delaying the status.

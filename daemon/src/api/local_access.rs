@@ -74,8 +74,8 @@ impl LocalCall {
     /// Checks that the caller may use this kind of host access in `namespace`. A worker has no cluster state, so it
     /// applies no policy exceptions.
     pub fn check_host_access(&self, namespace: Option<&str>, kind: HostAccess) -> Result<(), Status> {
-        let (state, namespace) =
-            (self.full_state().unwrap_or_default(), namespace.unwrap_or(DEFAULT_NAMESPACE));
+        let state = self.full_state().unwrap_or_default();
+        let namespace = namespace.unwrap_or(DEFAULT_NAMESPACE);
         host_access::check_kind(&state, &self.caller, namespace, kind).map_err(rejected)
     }
 

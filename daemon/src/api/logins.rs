@@ -20,7 +20,8 @@ const CREDENTIAL_KIND: i32 = pb::ContentKind::Credential as i32;
 
 /// Stores credentials after the registry has accepted them.
 pub(super) async fn login(call: &LocalCall, request: pb::LoginRequest) -> Result<pb::LoginResponse> {
-    let (pb::LoginRequest { registry, username, password }, registries) = (request, &call.host().registries);
+    let pb::LoginRequest { registry, username, password } = request;
+    let registries = &call.host().registries;
     let Some(namespace) = call.image_namespace(Action::WriteContent)? else {
         let registry = registries.login(&registry, &username, &password).await?;
         call.audit("registry.login", None, &registry, "");
@@ -66,7 +67,8 @@ pub(super) async fn share_credentials(call: &LocalCall, images: &[String]) -> Re
     let namespace = call.image_namespace(Action::WriteContent)?.unwrap_or(DEFAULT_NAMESPACE);
     let registries: BTreeSet<String> = images.iter().map(|image| registry_host(image).to_owned()).collect();
     for registry in registries {
-        let (settings, host) = (call.host().registries.clone(), registry.clone());
+        let settings = call.host().registries.clone();
+        let host = registry.clone();
         // Use a blocking thread, because reading the login may run a credential helper.
         if let Some(credentials) = spawn_blocking(move || settings.stored_login(&host)).await? {
             store_in_cluster(call, qualify(namespace, &registry), credentials).await?;
@@ -77,7 +79,8 @@ pub(super) async fn share_credentials(call: &LocalCall, images: &[String]) -> Re
 }
 
 async fn store_in_cluster(call: &LocalCall, name: String, credentials: Vec<u8>) -> Result<()> {
-    let (mut cluster, kind) = (control_client(call), CREDENTIAL_KIND);
+    let mut cluster = control_client(call);
+    let kind = CREDENTIAL_KIND;
     let added = cluster.add_payload(pb::AddPayloadRequest { bytes: credentials.into() }).await?;
     let payload = added.into_inner().payload;
     let existing = cluster.list_contents(pb::ListContentsRequest { kind, ..Default::default() }).await?;

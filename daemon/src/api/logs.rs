@@ -185,7 +185,8 @@ async fn follow_logs(
 ) {
     let mut watch = view.watch();
     let mut followed = BTreeSet::new();
-    let (mut first, mut has_sent_note) = (true, false);
+    let mut first = true;
+    let mut has_sent_note = false;
     loop {
         watch.mark_unchanged();
         let state = view.state();
@@ -261,7 +262,8 @@ async fn read(
     let work = async {
         let last = loop {
             let Err(status) = forward(&source, &mut cursor, &dialer, &sink).await else { return };
-            let (task, node) = (source.task.name(), &source.node_name);
+            let task = source.task.name();
+            let node = &source.node_name;
             let message = format!("cannot get the logs of {task} from node {node}: {}", status.message());
             let is_transient = matches!(
                 status.code(),

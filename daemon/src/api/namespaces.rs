@@ -113,7 +113,8 @@ impl pb::namespaces_server::Namespaces for Control {
         // namespace with the same name.
         let now = rswarm_base::clock::cluster_time_after(view.state.cluster_time());
         for namespace in view.state.namespaces() {
-            let (name, age) = (&namespace.name, now.since(namespace.created_at).as_secs());
+            let name = &namespace.name;
+            let age = now.since(namespace.created_at).as_secs();
             let window_seconds = u32::try_from(age.saturating_sub(GAP_SECONDS_MIN)).unwrap_or(u32::MAX);
             if window_seconds >= seconds || response.namespaces.remove(name).is_none() || window_seconds == 0
             {
@@ -136,7 +137,8 @@ impl pb::namespaces_server::Namespaces for Control {
 }
 
 fn status(state: &State, name: &str) -> Result<pb::NamespaceStatus, Status> {
-    let (namespace, used) = (find_namespace(state, name).map_err(rejected)?, demand(state, name));
+    let namespace = find_namespace(state, name).map_err(rejected)?;
+    let used = demand(state, name);
     let resources = QuotaResource::ALL.iter().filter(|it| **it != QuotaResource::VolumeBytes);
     let used = resources.map(|it| (it.to_string(), used[*it])).collect();
     Ok(pb::NamespaceStatus { namespace: Some((&*namespace).into()), used })

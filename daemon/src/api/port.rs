@@ -60,7 +60,8 @@ pub fn serve(member: &Arc<Member>, listener: TcpListener) -> Result<()> {
         }
     };
     member.tracker().spawn_on(serving, port);
-    let (this, stop) = (member.clone(), member.stop_token().clone());
+    let this = member.clone();
+    let stop = member.stop_token().clone();
     leader_runner::spawn(member, "backups", |_| BackupController);
     leader_runner::spawn(member, "backup listings", |_| ListingController);
     leader_runner::spawn(member, "backup space", |_| SpaceController);
@@ -72,7 +73,8 @@ pub fn serve(member: &Arc<Member>, listener: TcpListener) -> Result<()> {
     let audit =
         rswarm_base::supervisor::supervise("audit", stop.clone(), move || super::audit::run(this.clone()));
     member.tracker().spawn(stop.run_until_cancelled_owned(audit));
-    let (this, stop) = (member.clone(), member.stop_token().clone());
+    let this = member.clone();
+    let stop = member.stop_token().clone();
     let alerts =
         rswarm_base::supervisor::supervise("alerts", stop.clone(), move || super::alerts::run(this.clone()));
     member.tracker().spawn(stop.run_until_cancelled_owned(alerts));

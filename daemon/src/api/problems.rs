@@ -118,7 +118,8 @@ fn with_membership_problems(messages: Vec<Problem>, mut problems: Problems) -> P
 
 pub(super) fn membership_problem(subject: Subject, message: &str, since: Option<Timestamp>) -> Problem {
     let severity = if since.is_some() { Severity::Outage } else { Severity::Degraded };
-    let (message, command) = (message.to_owned(), "rswarm status".into());
+    let message = message.to_owned();
+    let command = "rswarm status".into();
     Problem { severity, kind: Kind::Membership, subject, since, message, command }
 }
 

@@ -32,7 +32,9 @@ const ADDRESS_CHANGE_FIX: &str = "if the managers' addresses have changed: run `
 /// voting managers, including this one.
 pub fn no_leader_advice(voters: &[Voter], leaderless: Duration) -> Advice {
     let missing: Vec<&Voter> = voters.iter().filter(|voter| voter.unresponsive_for.is_some()).collect();
-    let (all, reachable, needed) = (voters.len(), voters.len() - missing.len(), voters.len() / 2 + 1);
+    let all = voters.len();
+    let reachable = voters.len() - missing.len();
+    let needed = voters.len() / 2 + 1;
     let since = format_seconds(leaderless);
     if reachable >= needed {
         let problem = format!(

@@ -65,8 +65,8 @@ fn list(state: &State, request: &pb::ListRoutesRequest) -> Result<pb::ListRoutes
         rswarm_control::admission::admit(state, &update, state.cluster_time())
             .map_err(super::control::rejected)?;
     }
-    let (routed_services, (usable, _)) =
-        (http::routed_services_with(state, &settings), host_certificates::load_all(state));
+    let routed_services = http::routed_services_with(state, &settings);
+    let (usable, _) = host_certificates::load_all(state);
     let inspector = RouteInspector::new(state, &settings, &routed_services, &usable, clock::now());
     let mut webhooks = inspector.webhooks().map(|(sync, route, problem)| pb::RouteStatus {
         address: format!(

@@ -193,7 +193,8 @@ mod tests {
 
     #[test]
     fn a_set_that_is_too_large_for_an_entry_is_rejected() {
-        let (owner, origin) = ("shop".to_owned(), "x".repeat(SET_BYTES_MAX));
+        let owner = "shop".to_owned();
+        let origin = "x".repeat(SET_BYTES_MAX);
         let refusal = parse_declared_set(pb::DeclaredSet { owner, origin, ..Default::default() })
             .expect_err("it is too large");
         let message = refusal.message();

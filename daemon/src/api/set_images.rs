@@ -29,7 +29,8 @@ mod tests {
         let task = Arc::make_mut(&mut before.task);
         task.containers[0].image_digest = Some("sha256:aa".into());
         task.placement.platforms = vec![Platform { os: "linux".into(), arch: "amd64".into() }];
-        let (mut same, mut other) = (spec("nginx:1"), spec("nginx:2"));
+        let mut same = spec("nginx:1");
+        let mut other = spec("nginx:2");
         same.keep_digests_of(&before);
         other.keep_digests_of(&before);
         assert_eq!(same, before);

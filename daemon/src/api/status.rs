@@ -55,7 +55,8 @@ pub(super) fn status(daemon: &Daemon, caller: &Caller, request: pb::StatusReques
             return response;
         }
         Membership::Locked => {
-            (response.state, response.locked) = (pb::status_response::State::Error.into(), true);
+            response.state = pb::status_response::State::Error.into();
+            response.locked = true;
             response.error = "this manager is locked: run `rswarm unlock` on it".into();
             response.problems.push("this manager is locked, so it does not vote and counts as down".into());
             response
@@ -173,7 +174,8 @@ pub(super) fn count_problems(
 
 /// The membership problems that a leader sees: managers that lag, or whose disks are full.
 pub(super) fn replication_problems(member: &Member, manager: &Manager) -> Vec<String> {
-    let (state, mut response) = (manager.cluster().state(), pb::StatusResponse::default());
+    let state = manager.cluster().state();
+    let mut response = pb::StatusResponse::default();
     disk_problems(manager, &state, &mut response);
     let ready = state.nodes().filter(|node| node.role == Role::Manager && node.status == NodeStatus::Ready);
     response.managers.extend(ready.map(|node| pb::ManagerStatus {

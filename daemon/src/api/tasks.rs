@@ -112,7 +112,8 @@ impl pb::tasks_server::Tasks for Control {
         let id = request_id(&request)?;
         let pb::EvictTaskRequest { task, respects_budget } = request.into_inner();
         let task = find_running_task(&*self.read_linearizable().await?, &task).map_err(rejected)?;
-        let (service, task) = (task.service.to_string(), task.id);
+        let service = task.service.to_string();
+        let task = task.id;
         let _guard = EVICTING.lock().await;
         self.submit(id, admission::Request::EvictTask { service, task, respects_budget }).await?;
         Ok(Response::new(pb::EvictTaskResponse {}))
@@ -160,7 +161,8 @@ impl pb::tasks_server::Tasks for Control {
             }
             Err(status) => return Err(target.with_node_name(status)),
         };
-        let (task_name, node_name) = (target.task.name(), target.node_name);
+        let task_name = target.task.name();
+        let node_name = target.node_name;
         Ok(Response::new(pb::TaskActionResponse { task_name, node_name, ..response }))
     }
 }

@@ -95,7 +95,8 @@ pub(super) async fn replicate_and_check(
         if volume.is_empty() || upload.on_conflict == OnConflict::Keep {
             continue;
         }
-        let (store, digest) = (member.host_services().uploads.clone(), upload.digest.clone());
+        let store = member.host_services().uploads.clone();
+        let digest = upload.digest.clone();
         let manifest = blocking(move || store.manifest_bytes(&digest)).await.map_err(error_status)?.into();
         let checks_room = upload.on_conflict == OnConflict::Replace;
         let request =
@@ -119,7 +120,9 @@ pub(super) async fn replicate_to_quorum(member: &Arc<Member>, state: &State, dig
         .filter(|node| node.role == Role::Manager && node.raft.is_some() && node.id != member.node)
         .collect();
     let pull = |node: &&Arc<Node>| {
-        let (node, dialer, digest) = (Arc::clone(node), member.dialer().clone(), digest.to_owned());
+        let node = Arc::clone(node);
+        let dialer = member.dialer().clone();
+        let digest = digest.to_owned();
         rswarm_base::background::spawn(async move {
             let pulled = async {
                 let mut client = client(&dialer, &node.id.to_string(), &node.addr).await?;
@@ -130,7 +133,8 @@ pub(super) async fn replicate_to_quorum(member: &Arc<Member>, state: &State, dig
         })
     };
     let mut pulls: FuturesUnordered<_> = peers.iter().map(pull).collect();
-    let (mut needed, mut reasons) = (peers.len().div_ceil(2), Vec::new());
+    let mut needed = peers.len().div_ceil(2);
+    let mut reasons = Vec::new();
     while needed > 0 {
         match pulls.next().await {
             Some(Ok(Ok(()))) => needed -= 1,

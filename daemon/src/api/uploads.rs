@@ -52,7 +52,8 @@ impl Uploads {
     /// Checks that the caller may access an upload: the caller is a cluster admin, recently submitted the upload, or
     /// may write to a namespace that retains it.
     async fn check_owner(&self, request: &Request<pb::UploadName>) -> Result<(), Status> {
-        let (caller, digest) = (access::caller(request)?, &request.get_ref().digest);
+        let caller = access::caller(request)?;
+        let digest = &request.get_ref().digest;
         let is_own = caller.is_cluster_admin()
             || was_submitted_here(&submission(&caller, digest))
             || readable_upload_digests(&self.state().await?, &caller).contains(digest);
@@ -70,7 +71,8 @@ impl Uploads {
 impl pb::uploads_server::Uploads for Uploads {
     async fn get_manifest(&self, request: Request<pb::UploadName>) -> Reply<pb::UploadManifest> {
         self.check_owner(&request).await?;
-        let (store, digest) = (self.store()?, request.into_inner().digest);
+        let store = self.store()?;
+        let digest = request.into_inner().digest;
         self.0()?
             .agent()
             .upload_fetcher()
@@ -88,7 +90,8 @@ impl pb::uploads_server::Uploads for Uploads {
         } else {
             Some(readable_upload_digests(&self.state().await?, &caller))
         };
-        let (store, manifest) = (self.store()?, request.into_inner().manifest);
+        let store = self.store()?;
+        let manifest = request.into_inner().manifest;
         let missing = blocking(move || {
             let digest = store.add_manifest(&manifest)?;
             let mut missing = store.missing_blobs(&digest)?;
@@ -110,15 +113,18 @@ impl pb::uploads_server::Uploads for Uploads {
     }
 
     async fn replicate(&self, request: Request<pb::UploadName>) -> Reply<pb::ReplicateResponse> {
-        let (member, state) = (self.0()?, self.state().await?);
+        let member = self.0()?;
+        let state = self.state().await?;
         self.check_owner(&request).await?;
         replicate_to_quorum(&member, &state, &request.into_inner().digest).await.map_err(error_status)?;
         Ok(Response::new(pb::ReplicateResponse {}))
     }
 
     async fn compare(&self, request: Request<pb::CompareRequest>) -> Reply<pb::CompareResponse> {
-        let (member, state) = (self.0()?, self.state().await?);
-        let (caller, mut request) = (access::caller(&request)?, request.into_inner());
+        let member = self.0()?;
+        let state = self.state().await?;
+        let caller = access::caller(&request)?;
+        let mut request = request.into_inner();
         request.volume = qualify(DEFAULT_NAMESPACE, &request.volume);
         caller.require(Action::WriteVolume, namespace_of(&request.volume)).map_err(rejected)?;
         host_access::check_volume_use(&state, &caller, &request.volume).map_err(rejected)?;
@@ -129,7 +135,8 @@ impl pb::uploads_server::Uploads for Uploads {
 #[tonic::async_trait]
 impl UploadTransfer for Uploads {
     async fn fetch(&self, request: Request<pb::FetchUploadRequest>) -> Reply<Stream<pb::UploadBatch>> {
-        let (node, store) = (access::calling_node(&request)?, self.store()?);
+        let node = access::calling_node(&request)?;
+        let store = self.store()?;
         let request = request.into_inner();
         if !self.0()?.is_manager(node)
             && !rswarm_control::rules::uploads::is_assigned(&*self.state().await?, node, &request.digest)

@@ -40,10 +40,12 @@ pub(super) async fn import(
     let running = ImportGuard::begin(&head.name)?;
     let (sink, responses) = mpsc::channel(4);
     let mut progress = Progress { sink: sink.clone(), bytes: 0, total_bytes: 0, sent_at: Instant::now() };
-    let (runtime, source) = (Handle::current(), head.directory.clone());
+    let runtime = Handle::current();
+    let source = head.directory.clone();
     let work = move || {
         let _running = running;
-        let (volumes, spec) = (&call.host().volumes, VolumeSpec::default());
+        let volumes = &call.host().volumes;
+        let spec = VolumeSpec::default();
         authorize_volume(&call, &head.name, Some(&spec))?;
         let target = volumes.begin_import(&head.name, !head.directory.is_empty())?;
         if head.directory.is_empty() {
@@ -87,7 +89,8 @@ fn copy(source: &Path, target: &Path, progress: &mut Progress) -> Result<()> {
     };
     check_idle()?;
     (progress.bytes, progress.total_bytes) = (measure_tree(target)?.bytes, measure_tree(&source)?.bytes);
-    let (mut scanner, mut writer) = (Scanner::open(&source).with_context(unreadable)?, Writer::open(target)?);
+    let mut scanner = Scanner::open(&source).with_context(unreadable)?;
+    let mut writer = Writer::open(target)?;
     Scanner::manifest(target)?.for_each(|(path, file)| scanner.mark_present(path, file));
     scanner.scan_round(false, &mut |change| {
         progress.add(if let Change::Data { bytes, .. } = &change { bytes.len() } else { 0 })?;
@@ -152,7 +155,8 @@ impl Read for ArchiveReader<'_> {
             let chunk = self.runtime.block_on(self.chunks.message()).map_err(io::Error::other)?;
             let chunk = chunk.ok_or(io::ErrorKind::UnexpectedEof)?;
             self.progress.add(chunk.data.len())?;
-            (self.unread, self.is_last) = (chunk.data, chunk.is_last);
+            self.unread = chunk.data;
+            self.is_last = chunk.is_last;
         }
         let length = buffer.len().min(self.unread.len());
         self.unread.copy_to_slice(&mut buffer[..length]);

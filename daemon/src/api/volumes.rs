@@ -42,7 +42,8 @@ fn volume_to_proto(host_services: &HostServices, volume: Volume) -> pb::Volume {
 /// Checks that the caller may change a volume, and returns its namespace-qualified name. If `new` is given, also checks
 /// that the caller may create the volume with that spec. Performs blocking I/O.
 pub(super) fn authorize_volume(call: &LocalCall, name: &str, new: Option<&VolumeSpec>) -> Result<String> {
-    let (name, volumes) = (qualify(DEFAULT_NAMESPACE, name), &call.host().volumes);
+    let name = qualify(DEFAULT_NAMESPACE, name);
+    let volumes = &call.host().volumes;
     call.caller.require(Action::WriteVolume, namespace_of(&name)).map_err(rejected)?;
     let Some(state) = call.state_for_check("change volumes")? else { return Ok(name) };
     let existing = volumes.get(&name).ok().map(|volume| volume.spec);
@@ -77,7 +78,8 @@ pub(super) async fn create(call: LocalCall, request: pb::CreateVolumeRequest) ->
         name.extend(rswarm_proto::secret::random_bytes::<32>().iter().map(|byte| format!("{byte:02x}")));
     }
     blocking(move || {
-        let (spec, host) = (VolumeSpec { labels, options }, call.host());
+        let spec = VolumeSpec { labels, options };
+        let host = call.host();
         let create = |name: &str| Ok(host.volumes.create(name, spec.clone(), rswarm_base::clock::now().0)?);
         let volume = create_within_quota(&call, &name, &spec, create)?;
         call.audit("volume.create", Some(namespace_of(&volume.name)), &volume.name, "");
@@ -154,7 +156,8 @@ pub(super) async fn remove(call: LocalCall, request: pb::RemoveVolumeRequest) ->
 /// Returns the hostname of another node that has a copy of the volume, for use in an error message. If that node is a
 /// worker, users cannot connect to it.
 fn other_node_with_volume(call: &LocalCall, name: &str) -> Option<String> {
-    let (state, own_id) = (call.full_state()?, call.node_id()?);
+    let state = call.full_state()?;
+    let own_id = call.node_id()?;
     let holder =
         state.nodes().find(|node| node.id != own_id && state.copies_on(node.id).any(|it| it.name == name))?;
     Some(holder.hostname.clone())

@@ -122,7 +122,8 @@ pub(super) struct Server {
 
 impl Server {
     pub async fn serve_client(self: Arc<Self>, stream: TcpStream, peer: SocketAddr) {
-        let (address, evicted) = (peer.ip().to_canonical().to_string(), CancellationToken::new());
+        let address = peer.ip().to_canonical().to_string();
+        let evicted = CancellationToken::new();
         let Some(permit) = ConnectionPermit::try_acquire(&address, evicted.clone()) else {
             return tracing::debug!(%peer, "too many connections on api-addr");
         };

@@ -101,7 +101,8 @@ fn reconcile_listener(
     let desired = state.cluster().and_then(|cluster| {
         let text = Some(addr_override.unwrap_or(&cluster.settings.access.api_addr))
             .filter(|text| !text.is_empty())?;
-        let (identity, ip) = (member.identity(), |addr: &str| Some(addr.parse::<SocketAddr>().ok()?.ip()));
+        let identity = member.identity();
+        let ip = |addr: &str| Some(addr.parse::<SocketAddr>().ok()?.ip());
         Some((
             cluster,
             parse_api_addr(text, ip(&identity.listen_addr)?).ok()??,
@@ -152,7 +153,8 @@ async fn accept_clients(listener: Option<&Listener>) {
 /// those tokens are replaced.
 fn outdated_tokens_condition(member: &Member, state: &State) -> Option<NodeCondition> {
     member.manager()?.leadership()?;
-    let (ca_hash, now) = (certificates::ca_hash(state).ok()?, authentication::now());
+    let ca_hash = certificates::ca_hash(state).ok()?;
+    let now = authentication::now();
     let mut tokens = state.accounts_of(AccountKind::Token).flat_map(|account| &account.token);
     tokens.any(|token| token.ca_hash != ca_hash && !token.has_expired(now)).then(|| {
         let message = "API tokens from before the root CA rotation no longer work";

@@ -33,8 +33,8 @@ impl ServerTls {
     /// Returns a TLS configuration whose certificate covers `hostname` and `ips`. The handshake accepts an expired
     /// client certificate, so that requests can be rejected with a helpful error instead.
     pub fn config_for(&self, hostname: Option<&str>, ips: BTreeSet<IpAddr>) -> Result<Arc<ServerConfig>> {
-        let (now, cache) =
-            (authentication::now(), || self.cache.lock().unwrap_or_else(PoisonError::into_inner));
+        let now = authentication::now();
+        let cache = || self.cache.lock().unwrap_or_else(PoisonError::into_inner);
         let key = (now.0 / REISSUE_INTERVAL_MS, hostname.map(str::to_owned), ips);
         if let Some(config) = cache().get(&key) {
             return Ok(config.clone());

@@ -33,7 +33,9 @@ pub fn run(
         };
         let state_dir = &member.host_services().config.state_dir;
         let access = Access::new(state_dir, Some((member.node, member.dialer().clone())));
-        let (cluster, is_complete, mut stored) = (member.cluster.to_string(), errors.is_empty(), Vec::new());
+        let cluster = member.cluster.to_string();
+        let is_complete = errors.is_empty();
+        let mut stored = Vec::new();
         for destination in &destinations {
             let upload = async {
                 let repository = Repository::new(&access, destination, "");
@@ -96,7 +98,8 @@ fn write_state(state: &State, password: &str, time: WallTime, directory: &Path) 
 async fn export_uploads(member: &Member, state: &State, staging: &Staging) -> Vec<String> {
     let mut errors = Vec::new();
     for digest in uploads::retained_digests(state) {
-        let (store, name) = (member.host_services().uploads.clone(), digest.clone());
+        let store = member.host_services().uploads.clone();
+        let name = digest.clone();
         let export = async {
             member.agent().upload_fetcher().ensure_present(&digest).await?;
             staging

@@ -31,7 +31,8 @@ struct SavedImage {
 
 /// Adds the images to a backup. Returns an error for each image that is in use and could not be added.
 pub(super) async fn export(host: &HostServices, state: &State, staging: &Staging) -> Result<Vec<String>> {
-    let (mut saved, mut errors) = (Vec::new(), Vec::new());
+    let mut saved = Vec::new();
+    let mut errors = Vec::new();
     staging.blocking(|directory| Ok(fs::create_dir(directory.join(BLOBS_DIR))?)).await?;
     for (image, reference) in not_in_registries(host, state, retained_images(state)).await {
         // Save older images by digest only, so that after a restore the tag points to the image that services currently
@@ -61,7 +62,8 @@ async fn export_one(
     staging: &Staging,
 ) -> Result<Digest> {
     let export = || {
-        let (images, reference) = (images.clone(), reference.clone());
+        let images = images.clone();
+        let reference = reference.clone();
         staging.blocking(move |directory| Ok(images.export_blobs(&reference, &directory.join(BLOBS_DIR))))
     };
     match export().await? {

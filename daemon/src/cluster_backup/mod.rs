@@ -27,7 +27,8 @@ pub type Report = Arc<dyn Fn(pb::BackupProgress) + Send + Sync>;
 
 /// Reports the start of a backup or restore step, and returns a callback that reports the step's progress in bytes.
 fn begin_step(report: &Report, step: impl Into<String>) -> Progress {
-    let (report, step) = (report.clone(), step.into());
+    let report = report.clone();
+    let step = step.into();
     let progress: Progress = Arc::new(move |bytes, total_bytes| {
         report(pb::BackupProgress { step: step.clone(), bytes, total_bytes })
     });

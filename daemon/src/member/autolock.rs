@@ -161,7 +161,8 @@ impl Member {
     }
 
     async fn unlock_files(&self) -> Result<()> {
-        let (identity, state_dir) = (self.identity(), self.state_dir.clone());
+        let identity = self.identity();
+        let state_dir = self.state_dir.clone();
         let Some(disk_key) = identity.disk_key() else { return Ok(()) };
         let unwrapped = background::spawn_blocking(move || match identity.raft_id {
             Some(_) => Ok(rswarm_raft::unwrap_key(&raft_dir(&state_dir), &disk_key)?),

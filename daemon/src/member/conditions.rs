@@ -80,7 +80,8 @@ impl Member {
 
     /// Collects the information about this node that the `doctor` checks need.
     pub(crate) fn facts(&self) -> NodeFacts {
-        let (identity, state) = (self.identity(), self.manager().map(|manager| manager.cluster().state()));
+        let identity = self.identity();
+        let state = self.manager().map(|manager| manager.cluster().state());
         let other_managers =
             self.agent.managers().into_iter().filter(|manager| manager.node != identity.node);
         let advertised =

@@ -36,7 +36,9 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Garbage collects images until the member stops.
 pub async fn run(member: Arc<Member>) {
     let watch = async {
-        let (mut next_pass, mut reported, mut freed_at) = (Instant::now(), None, None);
+        let mut next_pass = Instant::now();
+        let mut reported = None;
+        let mut freed_at = None;
         let mut next_log_pass = Instant::now();
         loop {
             sleep_coalesced(INTERVAL).await;
@@ -127,7 +129,8 @@ async fn watch_namespaces(member: &Member) {
 }
 
 async fn remove_orphaned_images(member: &Member) -> Result<()> {
-    let (host, lister) = (member.host_services().clone(), member.host_services().clone());
+    let host = member.host_services().clone();
+    let lister = member.host_services().clone();
     let (stores, mut stored) =
         spawn_blocking(move || (lister.images.partitions(), lister.builder.cached_namespaces())).await?;
     stored.extend(stores?.iter().filter_map(Store::namespace).map(str::to_owned));
@@ -179,7 +182,8 @@ async fn prune_logs(member: &Member, is_out_of_space: bool) -> usize {
 /// Halves the build cache until disk usage is below the threshold, or clears it if a pull has run out of space.
 /// Returns how many records were removed.
 async fn prune_build_cache(member: &Member, is_out_of_space: bool) -> usize {
-    let (host, mut removed) = (member.host_services(), 0);
+    let host = member.host_services();
+    let mut removed = 0;
     while host.config.disk_thresholds.has_gc() && (is_out_of_space || needs_gc(member, true).await) {
         let builder = host.builder.clone();
         let halve = move || {
@@ -205,8 +209,8 @@ async fn collect(member: &Member, is_out_of_space: bool) -> Result<usize> {
     let mut removed = 0;
     let needed =
         timeout(LEADER_TIMEOUT, needed_images(member)).await.context("the leader did not respond")??;
-    let (images, containers) =
-        (member.host_services().images.clone(), member.host_services().executor.list());
+    let images = member.host_services().images.clone();
+    let containers = member.host_services().executor.list();
     let assignment = member.agent().assignment();
     let may_restart = move |container: &rswarm_containers::executor::Container| {
         let id = container.id.parse::<rswarm_control::ids::ContainerId>().ok();

@@ -88,7 +88,8 @@ impl Member {
             identity.cert_pem = issued.cert_pem;
             identity.key_pem = key_pem;
             identity.cross_pem = Some(issued.cross_pem).filter(|pem| !pem.is_empty());
-            let (ca_pem, extra_roots) = (identity.ca_pem.clone(), identity.also_trusted.clone());
+            let ca_pem = identity.ca_pem.clone();
+            let extra_roots = identity.also_trusted.clone();
             identity.set_trusted_roots(ca_pem, extra_roots);
             true
         })?;

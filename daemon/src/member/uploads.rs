@@ -22,7 +22,8 @@ const RETENTION: Duration = Duration::from_secs(3600);
 /// Replicates and garbage collects uploads until the member stops.
 pub async fn replicate_uploads(member: Arc<Member>) {
     let work = async {
-        let (mut results, mut collected) = (FetchResults::default(), Instant::now());
+        let mut results = FetchResults::default();
+        let mut collected = Instant::now();
         loop {
             sleep_coalesced(INTERVAL).await;
             member.set_conditions("uploads", results.fetch_missing(&member).await);
@@ -84,7 +85,8 @@ async fn collect(member: &Member) -> Result<()> {
         None if member.identity().raft_id.is_some() => return Ok(()),
         None => BTreeSet::new(),
     };
-    let (host, assignment) = (member.host_services(), member.agent().assignment());
+    let host = member.host_services();
+    let assignment = member.agent().assignment();
     let assigned = assignment
         .tasks
         .values()

@@ -99,7 +99,8 @@ impl<'a> IdToken<'a> {
         let integer =
             |name| Some(bytes(name)?.into_iter().skip_while(|byte| *byte == 0).collect::<Vec<u8>>());
         let rsa = || Some(RsaPublicKeyComponents { n: integer("n")?, e: integer("e")? });
-        let (message, claimed) = (self.signing_input.as_bytes(), &self.signature);
+        let message = self.signing_input.as_bytes();
+        let claimed = &self.signature;
         let result = match (algorithm, key["kty"].as_str()?, key["crv"].as_str()) {
             ("RS256", "RSA", _) => rsa()?.verify(&signature::RSA_PKCS1_2048_8192_SHA256, message, claimed),
             ("PS256", "RSA", _) => rsa()?.verify(&signature::RSA_PSS_2048_8192_SHA256, message, claimed),

@@ -51,7 +51,9 @@ impl Provider {
     ) -> Result<pb::StartOidcLoginResponse, OidcError> {
         let metadata = self.discover().await?;
         let code_verifier = BASE64.encode(random_bytes::<32>());
-        let (scope, nonce, challenge) = (self.scope(&metadata), s256(&request.csr_pem), s256(&code_verifier));
+        let scope = self.scope(&metadata);
+        let nonce = s256(&request.csr_pem);
+        let challenge = s256(&code_verifier);
         let form = [
             ("scope", &*scope),
             ("nonce", &nonce),

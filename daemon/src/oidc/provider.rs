@@ -181,7 +181,8 @@ impl Provider {
             let _permit = self.requests.acquire().await?;
             let response =
                 self.client.send_request(request.body(Bytes::from(form.unwrap_or_default()))?).await?;
-            let (status, json) = (response.status(), serde_json::from_slice::<Value>(response.body()).ok());
+            let status = response.status();
+            let json = serde_json::from_slice::<Value>(response.body()).ok();
             let is_oauth_error = is_post && json.as_ref().is_some_and(|json| json["error"].is_string());
             ensure!(
                 status.is_success() || status.is_client_error() && is_oauth_error,

@@ -46,7 +46,9 @@ impl Controller for SyncController {
 /// Runs one Git sync until it is removed, paused, resumed or reconfigured, which cancels any fetch or build in
 /// progress.
 async fn run_sync(reader: &Reader, leadership: &Leadership, sync: Arc<GitSync>) {
-    let (cluster, name, polls) = (&reader.cluster, &sync.name, &leadership.sync_polls);
+    let cluster = &reader.cluster;
+    let name = &sync.name;
+    let polls = &leadership.sync_polls;
     let is_same =
         |now: &GitSync| (&now.spec, &now.secrets, now.paused) == (&sync.spec, &sync.secrets, sync.paused);
     tokio::select! {

@@ -29,7 +29,8 @@ const RETRY_PERIOD: Duration = Duration::from_secs(15 * 60);
 /// Polls a sync's Git repository in a loop, and deploys new commits. Never returns.
 pub(super) async fn run(reader: &Reader, polls: &SyncPolls, sync: &GitSync) {
     let (name, mut poller) = (&sync.name, Poller { reader, name: &sync.name, fetched: None });
-    let (mut failures, mut next_webhook) = (0_u32, Instant::now());
+    let mut failures = 0_u32;
+    let mut next_webhook = Instant::now();
     loop {
         let status = polls.update(name, |it| (it.has_webhook, it.next_ms) = (false, None));
         let is_requested = status.requested > status.completed;
@@ -59,8 +60,10 @@ pub(super) async fn run(reader: &Reader, polls: &SyncPolls, sync: &GitSync) {
             with_jitter(if is_retry { sync.spec.interval.min(RETRY_INTERVAL) } else { sync.spec.interval });
         let now = clock::now();
         polls.update(name, |it| {
-            (it.completed, it.error) = (status.requested, error);
-            (it.last_ms, it.next_ms) = (Some(now.0), Some(now.after(delay).0));
+            it.completed = status.requested;
+            it.error = error;
+            it.last_ms = Some(now.0);
+            it.next_ms = Some(now.after(delay).0);
         });
         let webhook = async move {
             polls.wait_for(name, |it| it.has_webhook).await;
@@ -94,7 +97,8 @@ struct FetchedCommit {
 
 impl Poller<'_> {
     async fn poll(&mut self, settings: &GitSync, is_requested: bool) -> Result<(), SourceError> {
-        let (reader, name) = (self.reader, self.name);
+        let reader = self.reader;
+        let name = self.name;
         let head = reader.poll(settings).await?;
         let cached = self.fetched.take().filter(|it| it.head == head && !is_requested);
         let Some(sync) = reader.cluster.state().sync(name).cloned() else { return Ok(()) };

@@ -78,8 +78,8 @@ pub(crate) struct Checkout {
 impl Reader {
     pub(crate) fn new(member: &Member, cluster: Cluster, checks: Arc<dyn ApplySetChecks>) -> Self {
         let host = member.host_services();
-        let (sources, connector) =
-            (Sources::new(&host.config.cgroup_parent), host.task_sockets.connector().clone());
+        let sources = Sources::new(&host.config.cgroup_parent);
+        let connector = host.task_sockets.connector().clone();
         Self { cluster, checks, sources, connector }
     }
 

@@ -41,7 +41,8 @@ impl pb::web_ui_server::WebUi for WebUi {
         }
         let connected = self.process.open_connection().await;
         let (stream, permit) = connected.map_err(|error| Status::unavailable(format!("{error:#}")))?;
-        let ((reader, mut writer), mut chunks) = (stream.into_split(), request.into_inner());
+        let (reader, mut writer) = stream.into_split();
+        let mut chunks = request.into_inner();
         let upload = tokio_util::task::AbortOnDropHandle::new(rswarm_base::background::spawn(async move {
             while let Ok(Some(chunk)) = chunks.message().await
                 && writer.write_all(&chunk.data).await.is_ok()

@@ -39,8 +39,8 @@ struct Supervisor {
 
 impl UiProcess {
     pub(super) fn on_demand(member: &Arc<Member>) -> Self {
-        let ((sender, requests), permits) =
-            (mpsc::channel(REQUESTS_MAX), Arc::new(Semaphore::new(REQUESTS_MAX)));
+        let (sender, requests) = mpsc::channel(REQUESTS_MAX);
+        let permits = Arc::new(Semaphore::new(REQUESTS_MAX));
         let supervisor = Supervisor { member: member.clone(), requests, permits: permits.clone() };
         member
             .tracker()
@@ -81,7 +81,8 @@ impl Supervisor {
         let (greeting, _) =
             timeout(START_TIMEOUT, control.receive_socket()).await.context("the process did not start")??;
         ensure!(greeting == READY, "the process did not start: {greeting}");
-        let (mut api, mut used_at) = (JoinSet::new(), Instant::now());
+        let mut api = JoinSet::new();
+        let mut used_at = Instant::now();
         let mut check = Box::pin(sleep(CHECK_INTERVAL));
         loop {
             if let Some(request) = pending.take() {

@@ -61,7 +61,8 @@ pub(crate) fn is_reserved_for(volume: &Object, claim: &Value) -> bool {
 
 /// Whether a PersistentVolume is not reserved, and has what a claim asks for.
 pub(crate) fn satisfies(volume: &Object, claim: &Value) -> bool {
-    let (spec, claim_spec) = (&volume.0["spec"], &claim["spec"]);
+    let spec = &volume.0["spec"];
+    let claim_spec = &claim["spec"];
     spec["claimRef"].is_null()
         && has_same_storage_class(volume, claim)
         && capacity(volume) >= units(&claim_spec["resources"]["requests"]["storage"])

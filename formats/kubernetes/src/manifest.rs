@@ -59,7 +59,8 @@ impl Reader {
     /// A message with the file and line, if the file is not YAML, is too large, or has something other than objects.
     pub fn read(&mut self, file: &str, bytes: &[u8]) -> Result<Vec<Document>, String> {
         let nodes = self.parse(file, bytes)?;
-        let (mut remaining, mut documents): (Vec<&Node>, _) = (nodes.iter().rev().collect(), Vec::new());
+        let mut remaining: Vec<&Node> = nodes.iter().rev().collect();
+        let mut documents = Vec::new();
         while let Some(node) = remaining.pop() {
             let is_list = node.get("kind").and_then(Node::text).is_some_and(|kind| kind.ends_with("List"));
             if let Some(tree::Value::List(items)) = node.get("items").filter(|_| is_list).map(|it| &it.value)
@@ -114,7 +115,8 @@ impl Reader {
     }
 
     fn convert_document(&mut self, file: &str, node: &Node) -> Result<(Value, Source), String> {
-        let (file, mut lines) = (escape(file), BTreeMap::new());
+        let file = escape(file);
+        let mut lines = BTreeMap::new();
         let value = self.convert(node, String::new(), node.location.line, &mut lines).ok_or_else(|| {
             format!(
                 "{file}: the manifests need more than {} MiB of memory; apply fewer at a time",

@@ -185,8 +185,8 @@ impl<'a> PodChecker<'a> {
         let shared = self.spec.at("securityContext");
         for container_context in self.containers.iter().map(|it| it.at("securityContext")) {
             let is_unset = |name: &str| container_context.at(name).is_null() && shared.at(name).is_null();
-            let (escalates, added) =
-                (container_context.at("allowPrivilegeEscalation"), container_context.at("capabilities.add"));
+            let escalates = container_context.at("allowPrivilegeEscalation");
+            let added = container_context.at("capabilities.add");
             let drops_all = container_context.at("capabilities.drop").items().iter().any(|it| it == "ALL");
             let adds_others = added.items().iter().any(|it| it != "NET_BIND_SERVICE");
             for (since, is_broken, name, rule) in [

@@ -57,7 +57,8 @@ pub fn prepare(
 /// Converts an object to the storage version of its kind. On failure, returns it unchanged and leaves the error for
 /// [`prepare`] to report.
 pub(crate) fn current_version(mut object: Object) -> Object {
-    let (mut converted, mut new_diagnostics) = (object.clone(), Diagnostics::default());
+    let mut converted = object.clone();
+    let mut new_diagnostics = Diagnostics::default();
     if let Ok(resource) = find_resource(&object) {
         versions::upgrade(&mut converted, resource, &mut new_diagnostics);
         if !new_diagnostics.has_errors() {
@@ -110,7 +111,8 @@ fn prepare_supported_kind(
 }
 
 fn find_resource(object: &Object) -> Result<&'static Resource, String> {
-    let (kind, group) = (object.kind(), group_of(object.api_version()));
+    let kind = object.kind();
+    let group = group_of(object.api_version());
     let is_custom = group.contains('.') && !group.ends_with(".k8s.io");
     let Some(resource) = Resource::for_kind(kind).filter(|it| !is_custom || it.group() == group) else {
         return Err(match kind {

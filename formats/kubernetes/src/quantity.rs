@@ -26,7 +26,8 @@ pub fn canonical(value: &Value) -> Option<String> {
     let reduce = |mut number: u128, base: u128, steps_max: usize| {
         let mut steps = 0;
         while steps < steps_max && number.is_multiple_of(base) {
-            (number, steps) = (number / base, steps + 1);
+            number /= base;
+            steps += 1;
         }
         (number, steps)
     };

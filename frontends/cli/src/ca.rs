@@ -68,7 +68,8 @@ impl Ca {
     }
 
     async fn wait(&self, cx: &mut Context, client: &mut Client) -> Result<()> {
-        let (started, mut progress) = (Instant::now(), cx.new_progress());
+        let started = Instant::now();
+        let mut progress = cx.new_progress();
         let deadline = tokio::time::sleep(self.timeout);
         tokio::pin!(deadline);
         let mut last = pb::RotationProgress::default();

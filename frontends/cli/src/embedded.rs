@@ -36,7 +36,8 @@ pub enum Job {
 impl Job {
     /// Runs the job, with these writers for its results and its progress.
     pub async fn run(self, connection: Connection, out: Box<dyn Write>, err: Box<dyn Write>) -> Result<()> {
-        let (client, options) = (&mut connection.client(None), &WaitOptions::default());
+        let client = &mut connection.client(None);
+        let options = &WaitOptions::default();
         let cx = &mut Context {
             target: Target::with_connection(connection),
             stale_read_age: matches!(self, Self::StaleRead(_)).then(Default::default),
@@ -73,7 +74,9 @@ async fn wait_for_drain(
     node: &str,
     places: &[pb::rehearsal::Place],
 ) -> Result<()> {
-    let (started_at, mut progress, mut retries) = (Instant::now(), cx.new_progress(), RetryTimer::default());
+    let started_at = Instant::now();
+    let mut progress = cx.new_progress();
+    let mut retries = RetryTimer::default();
     // Collect the names of the tasks that the drain affects, without the suffix that marks a canary task.
     let changed = places.iter().filter(|it| it.fate() != Fate::Stays);
     let changed = BTreeSet::from_iter(changed.filter_map(|it| it.name.split(' ').next()));

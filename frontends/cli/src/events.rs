@@ -147,7 +147,8 @@ fn matches(event: &pb::Event, filters: &[Filter]) -> bool {
         kinds.contains(&event.r#type.as_str()) && (name == value || !id.is_empty() && id.starts_with(value))
     };
     let tasks = ["container", "task"];
-    let (id, name) = (event.id.as_str(), event.name.as_str());
+    let id = event.id.as_str();
+    let name = event.name.as_str();
     filter::matches_any(filters, "type", |kind| event.r#type == kind)
         && filter::matches_any(filters, "event", |action| action_matches(&event.action, action))
         && filter::matches_any(filters, "scope", |scope| scope == "swarm")
@@ -172,8 +173,10 @@ fn matches(event: &pb::Event, filters: &[Filter]) -> bool {
 fn format_event(event: &pb::Event) -> String {
     let pairs: Vec<String> =
         docker_attributes(event).iter().map(|(name, value)| format!("{name}={value}")).collect();
-    let (at, kind, action, id) =
-        (format_rfc3339(event.at_ms * 1_000_000), &event.r#type, &event.action, &event.id);
+    let at = format_rfc3339(event.at_ms * 1_000_000);
+    let kind = &event.r#type;
+    let action = &event.action;
+    let id = &event.id;
     format!("{at} {kind} {action} {id} ({})\n", pairs.join(", "))
 }
 
@@ -280,7 +283,9 @@ mod tests {
             "task=00000000000t"
         ]));
         assert!(holds(&["scope=swarm"]) && holds(&[]));
-        let (kind, name, nowhere) = ("config".into(), "nginx.conf".into(), String::new());
+        let kind = "config".into();
+        let name = "nginx.conf".into();
+        let nowhere = String::new();
         let config = pb::Event { r#type: kind, name, service: nowhere, ..event() };
         let of_config = |text: &str| matches(&config, &[text.parse().expect(text)]);
         assert!(

@@ -61,7 +61,8 @@ impl Inspect {
 }
 
 async fn find(client: &mut Client, kind_filter: Option<ObjectKind>, name: &str) -> Result<Value> {
-    let (mut prefix_match, mut first_error) = (None, None);
+    let mut prefix_match = None;
+    let mut first_error = None;
     let kinds = ObjectKind::value_variants()
         .iter()
         .filter(|kind| kind_filter.is_none_or(|kind_filter| kind_filter == **kind));

@@ -70,7 +70,8 @@ pub(crate) async fn logs(
             ..Default::default()
         };
         let lines = client.containers.task_logs(task_request).await.into_message()?;
-        let (task_id, task_name) = (container.task.clone(), container.name.clone());
+        let task_id = container.task.clone();
+        let task_name = container.name.clone();
         let origin = pb::LogLine { task_id, task_name, node_name: hostname.clone(), ..Default::default() };
         streams.push(lines.map(move |line| {
             let pb::TaskLogLine { at_ns, stderr, line, partial } = line?;

@@ -48,7 +48,8 @@ impl Logs {
         let response = log_stream::open(client, Query::Search(self.search_request(target.as_deref())?)).await;
         let mut lines =
             response.map_err(|status| failure_from_status(&status)).context("cannot search the logs")?;
-        let (mut printer, mut has_matches) = (self.options.printer(), false);
+        let mut printer = self.options.printer();
+        let mut has_matches = false;
         while let Some(line) = lines.try_next().await.map_err(|status| failure_from_status(&status))? {
             has_matches |= line.note.is_empty();
             // Print matches from the container's stderr to stdout too, so that a pipe receives all of them.

@@ -129,7 +129,8 @@ impl Restore {
         let request =
             pb::RestoreSnapshotRequest { head: Some(self.settings()), source: Some(source), snapshot };
         let started = ensure_daemon(cx, &self.daemon)?;
-        let (mut client, mut progress) = (cx.client().await?, cx.new_progress());
+        let mut client = cx.client().await?;
+        let mut progress = cx.new_progress();
         let restored = async {
             let failure = |status| failure_from_status(&status);
             let mut events = client.local.restore_snapshot(request).await.map_err(failure)?.into_inner();

@@ -130,7 +130,8 @@ fn format_active_status(
     let nodes: Vec<Node> = decode_all(status.nodes.clone())?;
     let mut text = String::new();
     let (managers, workers): (Vec<_>, Vec<_>) = nodes.iter().partition(|node| node.role == Role::Manager);
-    let (desired, running) = (status.tasks_wanted, status.tasks_running);
+    let desired = status.tasks_wanted;
+    let running = status.tasks_running;
     let pluralize = |count: usize, noun: &str| format!("{count} {noun}{}", if count == 1 { "" } else { "s" });
     // Omit spare capacity in a single-node cluster, where tasks have no other node to move to.
     let spare_capacity = status.spare.as_ref().filter(|_| nodes.len() > 1 && status.local_tasks.is_none());
@@ -440,7 +441,9 @@ mod tests {
     fn a_worker_says_only_what_it_knows() {
         let mut worker = response();
         worker.role = pb::Role::Worker.into();
-        (worker.nodes, worker.problems, worker.quorum) = (vec![], vec![], false);
+        worker.nodes = vec![];
+        worker.problems = vec![];
+        worker.quorum = false;
         expect![[r#"
             Cluster     0000000000clu
             Managers    10.0.0.1:2377, 10.0.0.2:2377, 10.0.0.3:2377

@@ -55,7 +55,8 @@ impl Update {
             StrategyArg::Spread => pb::PlacementStrategy::Spread.into(),
             StrategyArg::Binpack => pb::PlacementStrategy::BinPack.into(),
         });
-        let (task_history_limit, rebalance_on_return) = (self.task_history_limit, self.rebalance_on_return);
+        let task_history_limit = self.task_history_limit;
+        let rebalance_on_return = self.rebalance_on_return;
         let request = pb::UpdateClusterRequest {
             placement,
             task_history_limit,

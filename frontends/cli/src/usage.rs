@@ -91,7 +91,8 @@ impl NodeUsages {
 
     /// Adds a node's capacity, reservations and use to its row in the list of nodes.
     pub fn extend_row(&self, row: Struct, node: &Node) -> Struct {
-        let (capacity, reserved) = (node.description.capacity, self.reserved_on(node));
+        let capacity = node.description.capacity;
+        let reserved = self.reserved_on(node);
         let used = self.measured_on(node);
         let format_usage = |part: fn(&pb::NodeUse) -> Option<pb::Used>, text: fn(pb::Used) -> String| {
             used.and_then(part).map_or(UNKNOWN_PLACEHOLDER.to_owned(), text)
@@ -162,7 +163,8 @@ impl NodeUsages {
         let Some(used) = &measured.r#use else { return vec![("Error", measured.problem.clone())] };
         let tasks =
             |text: fn(pb::Used) -> String| used.tasks.map(|tasks| format!(" ({} by tasks)", text(tasks)));
-        let (machine, total) = (used.machine.unwrap_or_default(), used.total.unwrap_or_default());
+        let machine = used.machine.unwrap_or_default();
+        let total = used.total.unwrap_or_default();
         let join_parts =
             |total_text: String, by_tasks: Option<String>| total_text + &by_tasks.unwrap_or_default();
         let mut lines = vec![
@@ -204,7 +206,8 @@ impl NodeUsages {
         }
         for pages in used.huge_pages.iter().filter(|pages| pages.total_bytes > 0) {
             let used = format_memory(pages.total_bytes.saturating_sub(pages.free_bytes));
-            let (total, size) = (format_memory(pages.total_bytes), huge_pages::name(pages.page_bytes));
+            let total = format_memory(pages.total_bytes);
+            let size = huge_pages::name(pages.page_bytes);
             lines.push(("Huge Pages", format!("{used} of {total} in pages of {size}")));
         }
         lines
@@ -275,7 +278,8 @@ pub(crate) mod tests {
             ..Default::default()
         };
         let node = samples::sample_node("n1", 1);
-        let (node_id, other_node_id) = (node.id.to_string(), samples::sample_node("n2", 2).id.to_string());
+        let node_id = node.id.to_string();
+        let other_node_id = samples::sample_node("n2", 2).id.to_string();
         let tasks = [
             task(&node_id, pb::Observed::Running),
             task(&node_id, pb::Observed::Assigned),

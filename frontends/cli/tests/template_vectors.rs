@@ -63,8 +63,8 @@ fn templates_give_the_recorded_results() {
     let listed = row("*service.serviceContext", &recorded("service ls"));
     let mut wrong = Vec::new();
     for vector in file["vectors"].as_array().expect("vectors") {
-        let (command, format) =
-            (vector["cmd"].as_str().expect("text"), vector["format"].as_str().expect("text"));
+        let command = vector["cmd"].as_str().expect("text");
+        let format = vector["format"].as_str().expect("text");
         let options = ListOptions { format: Some(format.into()), ..ListOptions::default() };
         let printed = match command {
             "service inspect" => inspect::print(std::slice::from_ref(&service), Some(format)),

@@ -40,7 +40,8 @@ pub struct RemoteClients(Arc<Mutex<StateTable>>);
 impl RemoteClients {
     fn state_of(&self, identity: &Identity) -> Result<Arc<SharedState>, Failure> {
         let key = (identity.kind, identity.name.clone(), identity.generation);
-        let (mut table, now) = (self.0.lock().unwrap_or_else(PoisonError::into_inner), Instant::now());
+        let mut table = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let now = Instant::now();
         table.retain(|entry_key, (state, used)| {
             *entry_key == key || state.is_in_use() || now - *used < IDLE_TIMEOUT
         });
@@ -101,7 +102,8 @@ impl HttpClient {
                     _ => status.into(),
                 })?;
                 self.reuse_or_create_api((Some(identity.clone()), namespace.clone()), || {
-                    let (shared, daemon) = (clients.state_of(&identity)?, daemon.clone());
+                    let shared = clients.state_of(&identity)?;
+                    let daemon = daemon.clone();
                     let connect = Box::new(move || daemon.connect(identity.clone()));
                     Ok(Api::new(scoped(Connection::with_connector(connect))?, None, shared))
                 })

@@ -19,7 +19,8 @@ pub(crate) async fn list(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
 }
 
 pub(crate) async fn inspect(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
-    let (kind, name) = (kind(call), call.path[1].clone());
+    let kind = kind(call);
+    let name = call.path[1].clone();
     let (content, bytes) = find(&mut api.client(), kind, &name).await?;
     Ok(Reply::value(&render_content(&content, bytes.as_deref())))
 }
@@ -47,7 +48,9 @@ pub(crate) async fn create(api: &Api, call: &mut Call) -> Result<Reply, Failure>
 /// Updates the labels or data of a secret or config. Docker rejects changes to the data; rswarm accepts them and
 /// updates the affected services, so that a stack can be redeployed after one of its files has changed.
 pub(crate) async fn update(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
-    let (kind, name, version) = (kind(call), call.path[1].clone(), versions::read(call)?);
+    let kind = kind(call);
+    let name = call.path[1].clone();
+    let version = versions::read(call)?;
     let json = call.read_json().await?;
     let (draft, _) = read::parse_content(&json, kind)?;
     let mut client = api.client();

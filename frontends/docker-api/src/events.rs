@@ -122,7 +122,8 @@ async fn forward_shared_feed(
     client: Client,
     sender: Sender,
 ) {
-    let (mut last, mut last_ms) = (listener.after_index, now_ms());
+    let mut last = listener.after_index;
+    let mut last_ms = now_ms();
     loop {
         let update = tokio::select! {
             () = sender.closed() => return,
@@ -134,7 +135,8 @@ async fn forward_shared_feed(
                     return;
                 }
                 if let Some(event) = events.last() {
-                    (last, last_ms) = (event.index, event.at_ms);
+                    last = event.index;
+                    last_ms = event.at_ms;
                 }
             }
             Ok(Update::Broken(message)) => return abort_response(&message, &sender).await,
@@ -230,7 +232,8 @@ impl Subscription {
         if is_reported_locally && event.at_ms >= self.local_since_ms {
             return false;
         }
-        let (filters, attributes) = (&self.filters, &event.attributes);
+        let filters = &self.filters;
+        let attributes = &event.attributes;
         let name = attributes.get("name").map_or("", String::as_str);
         let is = |filter: &str| event.id.starts_with(filter) || name.starts_with(filter);
         filters.passes("type", |filter| filter == event.kind)
@@ -314,7 +317,8 @@ mod tests {
         let begun = event("container").at_ms;
         let listener = Subscription { filters, node: "n1".into(), after_index: 0, local_since_ms: begun };
         let hears = |action: &str, at_ms| {
-            let (action, node) = (action.to_owned(), "n1".to_owned());
+            let action = action.to_owned();
+            let node = "n1".to_owned();
             let event = pb::Event { action, node, at_ms, ..event("container") };
             Event::read(&event).is_some_and(|event| listener.wants(&event))
         };

@@ -159,7 +159,8 @@ pub(crate) async fn create(api: &Api, call: &mut Call, name: &str) -> Result<Rep
     check_permission(api, Some(&container.task)).await?;
     let id =
         format!("{:032x}{:032x}", u128::from_le_bytes(random_bytes()), u128::from_le_bytes(random_bytes()));
-    let (task, stream_config) = (container.task, parse_exec_config(&body)?);
+    let task = container.task;
+    let stream_config = parse_exec_config(&body)?;
     api.shared.execs.add(Exec {
         id: id.clone(),
         container: container.id,
@@ -220,7 +221,8 @@ pub(crate) async fn start(api: &Api, call: &mut Call, id: &str) -> Result<Reply,
     let Exec { task, mut stream_config, .. } = api.shared.execs.mark_running(id)?;
     let run = ExecGuard::new(api, id);
     stream_config.detach = get_ignoring_case(&body, "Detach") == true;
-    let (detach, tty) = (stream_config.detach, stream_config.tty.is_some());
+    let detach = stream_config.detach;
+    let tty = stream_config.tty.is_some();
     let opened = TaskStream::open(api, &mut client, task, Kind::Exec(stream_config), tty).await?;
     if detach {
         let failed = opened.start_error().cloned();
@@ -300,7 +302,8 @@ struct RunningContainer {
 async fn find_running(api: &Api, name: &str) -> Result<RunningContainer, Failure> {
     let containers = Containers::fetch(&mut api.client()).await?;
     let container = containers.find(name)?;
-    let (id, task) = (container.id.clone(), container.state.task.clone());
+    let id = container.id.clone();
+    let task = container.state.task.clone();
     if container.is_running_or_paused() {
         Ok(RunningContainer { id, task })
     } else {
@@ -313,7 +316,8 @@ mod tests {
     use super::*;
 
     fn exec(id: &str) -> Exec {
-        let (container, task) = (String::new(), String::new());
+        let container = String::new();
+        let task = String::new();
         let stream_config = pb::ExecStream::default();
         Exec { id: id.into(), container, task, stream_config, progress: ExecState::Created }
     }

@@ -89,8 +89,9 @@ mod tests {
 
     #[test]
     fn one_container_cannot_take_all_permits() {
-        let (greedy, other, machine) =
-            (SocketLimits::for_container(), SocketLimits::for_container(), SocketLimits::for_host());
+        let greedy = SocketLimits::for_container();
+        let other = SocketLimits::for_container();
+        let machine = SocketLimits::for_host();
         let kinds: [fn(&SocketLimits) -> Limiter; 3] =
             [|share| share.streams.clone(), |share| share.copies.clone(), |share| share.large_bodies.clone()];
         for kind in kinds {

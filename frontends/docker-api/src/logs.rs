@@ -19,8 +19,10 @@ const CACHED_TASKS_MAX: usize = 4_096;
 
 /// `/services/{id}/logs` and `/tasks/{id}/logs`.
 pub(crate) async fn read(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
-    let (is_service, name) = (call.path[0] == "services", call.path[1].clone());
-    let (stdout, stderr) = (call.query_flag("stdout"), call.query_flag("stderr"));
+    let is_service = call.path[0] == "services";
+    let name = call.path[1].clone();
+    let stdout = call.query_flag("stdout");
+    let stderr = call.query_flag("stderr");
     if !stdout && !stderr {
         return Err(Failure::invalid("Bad parameters: you must choose at least one stream"));
     }
@@ -35,7 +37,8 @@ pub(crate) async fn read(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
         stderr,
         ..Default::default()
     };
-    let (with_times, with_details) = (call.query_flag("timestamps"), call.query_flag("details"));
+    let with_times = call.query_flag("timestamps");
+    let with_details = call.query_flag("details");
     let mut client = api.client();
     let task = if is_service {
         let service = services::find(&mut client, &name).await?;

@@ -36,7 +36,8 @@ pub(crate) async fn list(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     let filters = Filters::read(call.query("filters"), &allowed_filters)?;
     let mut client = api.client();
     let networks = lists::networks(&mut client).await?;
-    let (names, dangling) = (filters.names()?, filters.parse_bool("dangling")?);
+    let names = filters.names()?;
+    let dangling = filters.parse_bool("dangling")?;
     filters.validate_one_of("type", &["builtin", "custom"])?;
     let used = if dangling.is_some() { networks_in_use(&mut client).await? } else { BTreeSet::new() };
     let matching = networks.values().filter(|network| {
@@ -48,7 +49,8 @@ pub(crate) async fn list(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
 }
 
 pub(crate) async fn inspect(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
-    let (name, is_verbose) = (call.path[1].clone(), call.query_flag("verbose"));
+    let name = call.path[1].clone();
+    let is_verbose = call.query_flag("verbose");
     let mut client = api.client();
     let network = match find(&mut client, &name).await {
         Err(failure) if failure.status == StatusCode::NOT_FOUND && name == HOST_NETWORK => {
@@ -111,7 +113,8 @@ pub(crate) async fn prune(api: &Api, call: &mut Call) -> Result<Reply, Failure> 
     let filters = Filters::read(call.query("filters"), &["label", "label!", "until"])?;
     let until_ms = filters.until_ms()?;
     let mut client = api.client();
-    let (networks, used) = (lists::networks(&mut client).await?, networks_in_use(&mut client).await?);
+    let networks = lists::networks(&mut client).await?;
+    let used = networks_in_use(&mut client).await?;
     let mut removed = Vec::new();
     for network in networks.into_values() {
         // Skip names that contain `/`: those networks belong to other namespaces.

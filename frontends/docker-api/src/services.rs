@@ -137,8 +137,9 @@ fn escape_all(warnings: &[String]) -> Vec<String> {
 }
 
 pub(crate) async fn update(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
-    let (name, version, rollback) =
-        (call.path[1].clone(), versions::read(call)?, call.query("rollback").to_owned());
+    let name = call.path[1].clone();
+    let version = versions::read(call)?;
+    let rollback = call.query("rollback").to_owned();
     let mut client = api.client();
     let before = find(&mut client, &name).await?;
     let warnings: Vec<String> = match rollback.as_str() {
@@ -168,7 +169,9 @@ pub(crate) async fn update(api: &Api, call: &mut Call) -> Result<Reply, Failure>
 /// Returns a warning if an autoscaled service ignores the requested replica count. Scaling to the count already in the
 /// spec is indistinguishable from a redeployment, and scaling an idle service to zero from any other update.
 fn ignored_replicas_warning(before: &Service, spec: &ServiceSpec) -> Option<String> {
-    let (name, current, requested) = (&spec.name, before.autoscale.as_ref()?.replicas, spec.mode.replicas()?);
+    let name = &spec.name;
+    let current = before.autoscale.as_ref()?.replicas;
+    let requested = spec.mode.replicas()?;
     (before.ignores_replicas(requested) && (requested != current || before.is_idle())).then(|| {
         format!("{name} is autoscaled and keeps its count of {current}; to override that, run `rswarm service scale {name}={requested}`")
     })
@@ -316,7 +319,9 @@ mod tests {
 
     #[test]
     fn a_cached_service_renders_like_an_uncached_one() {
-        let (service, networks, filters) = (service(), BTreeMap::new(), Filters::default());
+        let service = service();
+        let networks = BTreeMap::new();
+        let filters = Filters::default();
         let status = pb::ServiceStatus { running: 1, desired: 2, ..Default::default() };
         for status in [None, Some(status)] {
             let mut alone = render_service(&service, &networks, ClientView::default());

@@ -291,7 +291,8 @@ fn address_pools(body: &Json) -> Result<Option<pb::AddressPools>, Failure> {
             .map_err(|_| invalid("DefaultAddrPool"))?;
     let prefix: Option<u32> = serde_json::from_value(get_ignoring_case(body, "SubnetSize").clone())
         .map_err(|_| invalid("SubnetSize"))?;
-    let (pools, prefix) = (pools.unwrap_or_default(), prefix.unwrap_or_default());
+    let pools = pools.unwrap_or_default();
+    let prefix = prefix.unwrap_or_default();
     Ok((!pools.is_empty() || ![0, DOCKER_POOL_PREFIX].contains(&prefix))
         .then_some(pb::AddressPools { pools, prefix }))
 }

@@ -178,7 +178,8 @@ impl TaskStream {
         writer: &mut (impl AsyncWrite + Unpin),
     ) -> Option<i32> {
         let mut buffer = vec![0; READ_BUFFER_BYTES];
-        let (mut sent, mut reads) = (0_u64, true);
+        let mut sent = 0_u64;
+        let mut reads = true;
         loop {
             // Read no more input than the flow-control credit allows, so that output is never blocked behind input.
             let max_bytes = usize::try_from(self.credit.saturating_sub(sent))

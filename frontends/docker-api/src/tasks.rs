@@ -70,7 +70,8 @@ impl TaskListing {
 
     async fn fetch(api: &Api, filters: &Filters) -> Result<Self, Failure> {
         let mut client = api.client();
-        let (services, nodes) = (filters.values("service"), filters.values("node"));
+        let services = filters.values("service");
+        let nodes = filters.values("node");
         let is_progress = !filters.values(UP_TO_DATE).is_empty();
         let (request, slot) = ViewSlot::request(pb::ListTasksRequest {
             services: services.to_vec(),
@@ -282,7 +283,8 @@ mod tests {
     fn nobody_waits_for_or_routes_to_a_global_task_on_a_lost_node() {
         let mut global = service();
         global.spec.mode = rswarm_control::model::Mode::Global;
-        let (service, id) = (Arc::new(global), NodeId(7));
+        let service = Arc::new(global);
+        let id = NodeId(7);
         let running = task(ContainerSpec::new("nginx:1"), Desired::Running);
         let running = Arc::new(Task { slot: Slot::Node(id), node: Some(id), spec_version: 3, ..running });
         for (status, expected) in [(NodeStatus::Ready, 1), (NodeStatus::Down, 0)] {

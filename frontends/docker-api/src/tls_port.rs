@@ -108,7 +108,8 @@ impl TlsPort {
     /// # Errors
     /// If one of the files cannot be used.
     pub fn new(addr: SocketAddr, files: TlsFiles) -> Result<Self> {
-        let (versions, config) = (files.versions(), files.load()?);
+        let versions = files.versions();
+        let config = files.load()?;
         Ok(Self { addr, files, versions, config, reload_task: None })
     }
 
@@ -153,7 +154,8 @@ impl TlsPort {
 
     /// The TLS configuration for the next connection. If changed files fail to load, the old configuration is kept.
     async fn current_config(&mut self) -> Arc<ServerConfig> {
-        let (files, known_versions) = (self.files.clone(), self.versions);
+        let files = self.files.clone();
+        let known_versions = self.versions;
         // One check at a time, so that a hung file system blocks only one thread.
         let reload_task = self.reload_task.get_or_insert_with(|| {
             tokio::task::spawn_blocking(move || {

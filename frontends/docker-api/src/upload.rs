@@ -34,7 +34,8 @@ pub(crate) async fn read_body(
     large: &Limiter,
 ) -> Result<BufferedBody, Failure> {
     let read = async {
-        let (mut buffer, mut permit) = (BytesMut::new(), None);
+        let mut buffer = BytesMut::new();
+        let mut permit = None;
         while let Some(frame) = body.frame().await {
             let frame =
                 frame.map_err(|error| Failure::invalid(format!("cannot read the request body: {error}")))?;

@@ -12,7 +12,8 @@ use tonic::Code;
 pub(crate) async fn list(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     let filters = Filters::read(call.query("filters"), &["dangling", "driver", "label", "name"])?;
     let volumes = list_all(&mut api.client()).await?;
-    let (names, dangling) = (filters.names()?, filters.parse_bool("dangling")?);
+    let names = filters.names()?;
+    let dangling = filters.parse_bool("dangling")?;
     let matching = volumes.iter().filter(|volume| {
         dangling.is_none_or(|dangling| dangling == volume.users.is_empty())
             && filters.passes("driver", |driver| driver == "local")
@@ -39,7 +40,8 @@ pub(crate) async fn create(api: &Api, call: &mut Call) -> Result<Reply, Failure>
 }
 
 pub(crate) async fn remove(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
-    let (name, force) = (call.path[1].clone(), call.query_flag("force"));
+    let name = call.path[1].clone();
+    let force = call.query_flag("force");
     let mut client = api.client();
     if !force && !list_all(&mut client).await?.iter().any(|volume| volume.name == name) {
         return Err(not_found_error(&name));
@@ -71,7 +73,8 @@ pub(crate) async fn prune(api: &Api, call: &mut Call) -> Result<Reply, Failure> 
         }
         Err(status) => return Err(status.into()),
     };
-    let (mut removed, mut reclaimed_bytes) = (Vec::new(), 0);
+    let mut removed = Vec::new();
+    let mut reclaimed_bytes = 0;
     for volume in list_all(&mut client).await? {
         // Keep volumes whose name contains `/`: they belong to other namespaces.
         let is_needed = volume.name.contains('/')
@@ -129,7 +132,8 @@ pub(crate) fn parse_create_request(json: &Json) -> Result<pb::CreateVolumeReques
     if !get_ignoring_case(json, "ClusterVolumeSpec").is_null() {
         return Err(Failure::unsupported("cluster volumes are not supported; each volume belongs to a node"));
     }
-    let (labels, options) = (pairs("Labels")?, pairs("DriverOpts")?);
+    let labels = pairs("Labels")?;
+    let options = pairs("DriverOpts")?;
     Ok(pb::CreateVolumeRequest { name: text("Name").to_owned(), labels, options })
 }
 

@@ -148,7 +148,8 @@ impl Call {
     /// The request's field manager. Server-side apply requires the `fieldManager` parameter; other requests default to
     /// the program name in `User-Agent`.
     pub fn field_manager(&self) -> Result<pb::KubernetesFieldManager> {
-        let (apply, force) = (self.is_apply(), self.flag("force"));
+        let apply = self.is_apply();
+        let force = self.flag("force");
         let agent = self.headers.get(USER_AGENT).and_then(|it| it.to_str().ok()?.split('/').next());
         let name = match self.param("fieldManager").unwrap_or_default() {
             "" if apply => {
@@ -194,7 +195,8 @@ impl Call {
 
     /// Applies the body to an object, as the kind of patch that the content type names.
     pub fn patch(&self, object: &mut Object) -> Result<()> {
-        let (kind, body) = (object.kind().to_owned(), self.json()?);
+        let kind = object.kind().to_owned();
+        let body = self.json()?;
         let patched = match self.content_type() {
             "application/strategic-merge-patch+json" | APPLY_PATCH => {
                 patch::strategic(&kind, &mut object.0, &body)

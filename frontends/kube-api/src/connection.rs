@@ -107,7 +107,8 @@ impl Session {
         match &mut *self.previous.lock().unwrap_or_else(PoisonError::into_inner) {
             Some((previous, client)) if previous == identity => Ok(client.clone()),
             previous => {
-                let (daemon, owned_identity) = (self.daemon.clone(), identity.clone());
+                let daemon = self.daemon.clone();
+                let owned_identity = identity.clone();
                 let connection =
                     Connection::with_connector(Box::new(move || daemon.connect(owned_identity.clone())));
                 let client = connection.with_namespace(ALL_NAMESPACES)?.client(None);

@@ -13,7 +13,8 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 pub async fn detect_client(
     stream: UnixStream,
 ) -> io::Result<(bool, impl AsyncRead + AsyncWrite + Unpin + Send + 'static)> {
-    let ((mut reader, writer), mut start) = (stream.into_split(), Vec::with_capacity(1_024));
+    let (mut reader, writer) = stream.into_split();
+    let mut start = Vec::with_capacity(1_024);
     let is_complete = |start: &[u8]| {
         start.len() >= INSPECTED_BYTES_MAX
             || start.split_inclusive(|it| *it == b'\n').any(|it| it == b"\r\n" || it == b"\n")

@@ -127,7 +127,8 @@ fn resource_list(api_version: &str) -> Value {
         };
         let mut subresource =
             entry(&format!("{}/{}", resource.plural, kind.to_lowercase()), kind, true, verbs);
-        (subresource["group"], subresource["version"]) = (group.into(), "v1".into());
+        subresource["group"] = group.into();
+        subresource["version"] = "v1".into();
         entries.push(subresource);
     }
     entries.extend(

@@ -123,7 +123,8 @@ impl Query {
 
     /// Returns the objects that match this query in a snapshot of the cluster state.
     pub async fn select(&self, view: &View) -> Result<Vec<Object>> {
-        let (Self { resource, target, filter, .. }, view) = (self.clone(), view.clone());
+        let Self { resource, target, filter, .. } = self.clone();
+        let view = view.clone();
         run_blocking(move || {
             let mut objects = match target.name.as_str() {
                 "" => status::list(&view, resource, target.namespace.as_deref()),
@@ -137,7 +138,8 @@ impl Query {
 
     /// Returns those of the objects with these namespaces and names that match this query.
     pub async fn select_named(&self, view: &View, names: BTreeSet<(String, String)>) -> Result<Vec<Object>> {
-        let (Self { resource, target, filter, .. }, view) = (self.clone(), view.clone());
+        let Self { resource, target, filter, .. } = self.clone();
+        let view = view.clone();
         run_blocking(move || {
             let names = names.iter().filter(|(_, name)| target.name.is_empty() || target.name == *name);
             let objects = names.filter_map(|(namespace, name)| status::get(&view, resource, namespace, name));

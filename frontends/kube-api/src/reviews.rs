@@ -17,7 +17,8 @@ pub(crate) fn serve(call: &Call) -> Result<Option<Response>> {
     if call.method != Method::POST || !call.target.plural.starts_with("selfsubject") {
         return Ok(None);
     }
-    let (caller, body) = (&call.caller, call.json()?);
+    let caller = &call.caller;
+    let body = call.json()?;
     let spec = &body["spec"];
     let (kind, status) = match call.target.plural.as_str() {
         "selfsubjectreviews" => (

@@ -28,7 +28,8 @@ pub(crate) async fn dispatch(call: &mut Call) -> Result<Response> {
     if let Some(response) = pods::serve(call).await? {
         return Ok(response);
     }
-    let (method, target) = (call.method.clone(), call.target.clone());
+    let method = call.method.clone();
+    let target = call.target.clone();
     let spans_namespaces = method == Method::GET && target.name.is_empty() && target.namespace.is_none();
     let resource = versions::resources(&target.api_version)
         .find(|it| {

@@ -29,7 +29,8 @@ pub(crate) async fn serve(call: &mut Call, resource: &'static Resource) -> Resul
 }
 
 fn rescale(call: &Call, workload: &Object) -> Result<Object> {
-    let (mut scale, mut workload) = (to_scale(workload), workload.clone());
+    let mut scale = to_scale(workload);
+    let mut workload = workload.clone();
     match call.method {
         Method::PUT => scale.0 = call.json()?,
         _ => call.patch(&mut scale)?,

@@ -39,7 +39,8 @@ struct Watch {
 }
 
 pub(crate) async fn serve(call: &Call, resource: &'static Resource) -> Result<Response> {
-    let (view, marks_initial_events) = (call.view().await?, call.flag("sendInitialEvents"));
+    let view = call.view().await?;
+    let marks_initial_events = call.flag("sendInitialEvents");
     let start = call.number("resourceVersion")?.filter(|index| *index != 0);
     let start = start.or(call.param("sendInitialEvents").map(|_| view.applied_index()));
     let seconds = call.number("timeoutSeconds")?.filter(|it| (1..TIMEOUT_SECONDS_MAX).contains(it));
@@ -145,9 +146,11 @@ impl Watch {
 /// Returns the watch events from `sent` to `objects`, and updates `sent`. Deletions come first, because a new object
 /// can reuse a deleted one's name.
 fn diff(sent: &mut SentObjects, objects: Vec<Object>) -> Result<Vec<(&'static str, Object)>> {
-    let (mut previous, mut changes) = (std::mem::take(sent), Vec::new());
+    let mut previous = std::mem::take(sent);
+    let mut changes = Vec::new();
     for object in objects {
-        let (key, text) = ((object.key(), object.at("metadata.uid").text().to_owned()), object.0.to_string());
+        let key = (object.key(), object.at("metadata.uid").text().to_owned());
+        let text = object.0.to_string();
         match previous.remove(&key) {
             None => changes.push(Ok(("ADDED", object))),
             Some(old) if old != text => changes.push(Ok(("MODIFIED", object))),

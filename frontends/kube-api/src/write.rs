@@ -69,7 +69,8 @@ pub(crate) async fn update(call: &mut Call, resource: &'static Resource) -> Resu
 
 /// Deletes one object, or all that match the selectors.
 pub(crate) async fn delete(call: &mut Call, resource: &'static Resource) -> Result<Response> {
-    let (options, view) = (call.json()?, call.view().await?);
+    let options = call.json()?;
+    let view = call.view().await?;
     let query = Query::new(call, resource)?;
     let mut objects = query.select(&view).await?;
     objects.retain(|object| !status::is_orphaned(&view, object));

@@ -97,7 +97,8 @@ pub(super) fn add(text: &mut TextEncoder, containers: &Containers, machine: &Mac
             Some((labels(container, &containers.node), container, container.state.usage?))
         })
         .collect();
-    let (root, machine_usage) = (Labels::single("id", "/"), machine.usage());
+    let root = Labels::single("id", "/");
+    let machine_usage = machine.usage();
     for (kind, name, help, value) in METRICS {
         let per_container = running.iter().map(|(labels, _, usage)| (labels, value(usage)));
         let machine_usage = Some((&root, value(&machine_usage))).filter(|(_, value)| *value > 0.0);

@@ -94,8 +94,8 @@ impl Metrics {
                 "invalid part: must be `containers`, `node`, `local` or `cluster`",
             )
         };
-        let (part, format) =
-            (MetricSubset::from_name(part).ok_or_else(invalid)?, Format::from_accept_header(accept));
+        let part = MetricSubset::from_name(part).ok_or_else(invalid)?;
+        let format = Format::from_accept_header(accept);
         if part == MetricSubset::Cluster {
             let cluster = self.cluster.get(Box::pin(fetch_from_managers(self.client().await?))).await?;
             return Ok((format.content_type(), write_cluster(Option::as_ref(&cluster), format, now_ms())));
@@ -198,7 +198,8 @@ async fn list_objects(client: &mut Client, status: pb::StatusResponse) -> Result
     let tasks = pb::ListTasksRequest { brief: true, ..Default::default() };
     let tasks = client.tasks(tasks).await?.tasks;
     let syncs = client.git_syncs("").await?;
-    let (cron_jobs, backups) = (client.cron_jobs().await?, client.backup_policies().await?);
+    let cron_jobs = client.cron_jobs().await?;
+    let backups = client.backup_policies().await?;
     let namespaces = client.namespaces.list_namespaces(pb::ListNamespacesRequest::default()).await?;
     let namespaces = namespaces.into_inner().namespaces;
     Ok(Cluster { status, services, tasks, syncs, cron_jobs, backups, namespaces })

@@ -187,7 +187,8 @@ impl Machine {
 
     /// Adds the metrics of the machine named `hostname`.
     pub(super) fn add(&self, text: &mut TextEncoder, hostname: &str, now_ms: u64) {
-        let (cpus, memory) = (self.cpus.len() as f64, self.meminfo_value("MemTotal") as f64);
+        let cpus = self.cpus.len() as f64;
+        let memory = self.meminfo_value("MemTotal") as f64;
         for (name, help, value) in [
             ("machine_cpu_cores", "Number of logical CPUs.", cpus),
             ("engine_daemon_engine_cpus_cpus", "Number of logical CPUs.", cpus),

@@ -34,7 +34,8 @@ pub(super) fn add_usage(text: &mut TextEncoder, usage: &BTreeMap<String, pb::Nam
 }
 
 pub(super) fn add_quotas(text: &mut TextEncoder, namespaces: &[pb::NamespaceStatus]) {
-    let (mut limits, mut usage) = (Vec::new(), Vec::new());
+    let mut limits = Vec::new();
+    let mut usage = Vec::new();
     for (namespace, used) in namespaces.iter().filter_map(|it| Some((it.namespace.as_ref()?, &it.used))) {
         for (resource, limit) in &namespace.quota {
             let scale =

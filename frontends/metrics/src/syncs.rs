@@ -13,7 +13,8 @@ pub(super) fn add(text: &mut TextEncoder, syncs: &[GitSync]) {
         "Whether the repository or a part of it cannot be used.",
         errors,
     );
-    let (mut states, mut drift) = (Vec::new(), Vec::new());
+    let mut states = Vec::new();
+    let mut drift = Vec::new();
     for sync in syncs {
         for (name, stack) in &sync.stacks {
             states.push((labels(sync).with("stack", name).with("state", sync.status_of(stack)), 1.0));

@@ -337,8 +337,12 @@ fn each_metric_is_described_once_and_each_series_exists_once() {
 #[test]
 fn the_parts_have_no_metric_in_common() {
     let of = |name: &str| part(Format::Prometheus, MetricSubset::from_name(name).expect("a part"));
-    let (all, containers, node) = (of(""), of("containers"), of("node"));
-    let (all, containers, node) = (types(&all), types(&containers), types(&node));
+    let all = of("");
+    let containers = of("containers");
+    let node = of("node");
+    let all = types(&all);
+    let containers = types(&containers);
+    let node = types(&node);
     assert!(containers.contains_key("container_cpu_usage_seconds_total"));
     assert!(node.contains_key("node_load1") && node.contains_key("node_meta"));
     assert!(containers.keys().all(|name| !node.contains_key(name)));

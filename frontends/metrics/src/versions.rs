@@ -6,7 +6,9 @@ use rswarm_proto::v1 as pb;
 
 /// Adds the version of rswarm, of the kernel and of the distribution.
 pub(super) fn add(text: &mut TextEncoder, status: &pb::StatusResponse, machine: &Machine) {
-    let (version, kernel, system) = (&status.version, &machine.kernel, &machine.distribution);
+    let version = &status.version;
+    let kernel = &machine.kernel;
+    let system = &machine.distribution;
     let labels = Labels::single("cadvisorVersion", version)
         .with("dockerVersion", version)
         .with("kernelVersion", kernel)

@@ -105,7 +105,8 @@ impl Board {
         let removed = self.removed.iter().filter(|(key, since)| last_seen.is_some() && is_new(key, **since));
         let removed: Vec<String> = removed.map(|(key, _)| format!("\"{key}\"")).collect();
         let mut event = if last_seen.is_some() { "change" } else { "all" };
-        let (mut message, mut rest) = (String::new(), &set[..]);
+        let mut message = String::new();
+        let mut rest = &set[..];
         while let Some((first, tail)) =
             rest.split_at_checked(OBJECTS_PER_EVENT).filter(|(_, tail)| !tail.is_empty())
         {
@@ -113,7 +114,8 @@ impl Board {
                 "event: {event}\ndata: {{\"set\":{{{}}},\"gone\":[],\"goes_on\":true}}\n\n",
                 first.join(",")
             ));
-            (rest, event) = (tail, "change");
+            rest = tail;
+            event = "change";
         }
         message.push_str(&format!(
             "id: {}\nevent: {event}\ndata: {{\"set\":{{{}}},\"gone\":[{}]}}\n\n",

@@ -77,7 +77,8 @@ impl LiveView {
 
     /// Returns the current snapshot with its version number, waiting for a refresh if it is stale.
     pub(super) async fn snapshot(&self) -> Result<(u64, Arc<Snapshot>), HttpError> {
-        let (epoch, mut updates) = (self.epoch(), self.latest.subscribe());
+        let epoch = self.epoch();
+        let mut updates = self.latest.subscribe();
         let mut latest = updates.borrow_and_update().clone();
         while !latest.is_current || latest.epoch < epoch {
             self.refresh_requested.notify_one();
@@ -134,7 +135,8 @@ impl LiveView {
         let ages = SharedResponseAge::default();
         let reader = in_all_namespaces(connection).client(Some(ages.clone()));
         loop {
-            let (mut is_wanted, events) = (self.poller_lock.lock().await, EventFeed::default());
+            let mut is_wanted = self.poller_lock.lock().await;
+            let events = EventFeed::default();
             let poll = async {
                 if !*is_wanted {
                     self.refresh_requested.notified().await;
@@ -160,9 +162,11 @@ impl LiveView {
         audience: Option<&Audience>,
     ) {
         let published = || Snapshot::clone(&self.latest.borrow().snapshot);
-        let (mut snapshot, mut cache) = (published(), TaskCache::default());
+        let mut snapshot = published();
+        let mut cache = TaskCache::default();
         loop {
-            let (started_at, epoch) = (Instant::now(), self.epoch());
+            let started_at = Instant::now();
+            let epoch = self.epoch();
             if epoch != self.latest.borrow().epoch {
                 (snapshot, cache) = Default::default();
             }
@@ -204,7 +208,8 @@ impl LiveView {
         let mut latest = self.latest.borrow().clone();
         let is_changed = *latest.snapshot != snapshot;
         if is_changed || latest.epoch != epoch {
-            (latest.snapshot, latest.version) = (Arc::new(snapshot), latest.version + 1);
+            latest.snapshot = Arc::new(snapshot);
+            latest.version += 1;
         }
         let previous = self.latest.send_replace(LatestSnapshot { epoch, is_current: true, ..latest });
         // Drop the old snapshot on a blocking thread, because freeing thousands of tasks is slow.
@@ -270,7 +275,8 @@ mod tests {
 
     #[tokio::test]
     async fn tasks_are_serialized_only_once_a_client_subscribes_to_them() {
-        let (live, mut snapshot) = (LiveView::new(), Snapshot::unavailable("gone"));
+        let live = LiveView::new();
+        let mut snapshot = Snapshot::unavailable("gone");
         live.publish(snapshot.clone(), 0);
         let page = live.changes(false);
         snapshot.tasks.insert("1".into(), Default::default());
@@ -293,7 +299,8 @@ mod tests {
             }));
             tokio::spawn(live.clone().follow(connection, None))
         };
-        let (polling, _waiting) = (follow(first.clone()), follow(second.clone()));
+        let polling = follow(first.clone());
+        let _waiting = follow(second.clone());
         assert!(live.snapshot().await.is_err(), "there is no daemon");
         assert!(first.load(Ordering::Relaxed) && !second.load(Ordering::Relaxed));
         polling.abort();

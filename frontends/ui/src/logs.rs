@@ -94,7 +94,9 @@ pub(super) async fn search(
         fixed_string: search.fixed != 0,
         tail: Some(search.limit.unwrap_or(MATCHES_DEFAULT)),
     });
-    let (stack, since_ms, until_ms) = (search.stack, search.since, search.until);
+    let stack = search.stack;
+    let since_ms = search.since;
+    let until_ms = search.until;
     let request =
         pb::SearchLogsRequest { of, stack, labels, filter, since_ms, until_ms, ..Default::default() };
     let lines = connection.client(None).control.search_logs(request).await?.into_inner();

@@ -82,7 +82,8 @@ mod tests {
              {headers}\r\n{body}"
         );
         stream.write_all(request.as_bytes()).await.expect("it reads");
-        let (mut response, mut buffer) = (Vec::new(), [0; 4096]);
+        let mut response = Vec::new();
+        let mut buffer = [0; 4096];
         while let Ok(count @ 1..) = stream.read(&mut buffer).await {
             response.extend_from_slice(&buffer[..count]);
             if !until.is_empty() && String::from_utf8_lossy(&response).contains(until) {

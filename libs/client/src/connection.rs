@@ -134,7 +134,8 @@ impl Service<http::Request<Body>> for Connection {
         for (name, value) in self.headers.iter() {
             request.headers_mut().entry(name).or_insert_with(|| value.clone());
         }
-        let (channel, mut unchecked) = (self.channel().clone(), self.clone());
+        let channel = self.channel().clone();
+        let mut unchecked = self.clone();
         let check = unchecked.namespace_check.take();
         Box::pin(async move {
             if let Some(check) = check

@@ -318,12 +318,14 @@ impl Client {
 
     /// Stores registry credentials in the cluster, replacing earlier ones. `payload` is the ID of their payload.
     pub async fn store_credentials(&mut self, registry: &str, payload: &str, author: &str) -> Result<()> {
-        let (kind, payload) = (pb::ContentKind::Credential.into(), payload.to_owned());
+        let kind = pb::ContentKind::Credential.into();
+        let payload = payload.to_owned();
         let name = registry.to_owned();
         let create = pb::CreateContentRequest { kind, name, payload: payload.clone(), ..Default::default() };
         match self.control.create_content(create).await {
             Err(status) if status.code() == Code::AlreadyExists => {
-                let (content, author) = (registry.to_owned(), author.to_owned());
+                let content = registry.to_owned();
+                let author = author.to_owned();
                 let update =
                     pb::UpdateContentRequest { kind, content, payload, author, ..Default::default() };
                 self.control.update_content(update).await?;

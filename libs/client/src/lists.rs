@@ -20,7 +20,8 @@ pub async fn fetch_task_services(
     services: &[String],
     with_specs: bool,
 ) -> Result<BTreeMap<ServiceId, Service>> {
-    let (services, without_tasks) = (services.to_vec(), !with_specs);
+    let services = services.to_vec();
+    let without_tasks = !with_specs;
     let request = pb::ListServicesRequest { services, previous_max: Some(0), without_tasks };
     let services: Vec<Service> =
         decode_all(client.control.list_services(request).await?.into_inner().services)?;
@@ -43,7 +44,8 @@ pub async fn nodes(client: &mut Client) -> Result<BTreeMap<NodeId, Node>> {
 
 /// The tasks of these services on these nodes, without their histories. An empty list of names matches all.
 pub async fn tasks(mut client: Client, services: &[String], nodes: &[String]) -> Result<Vec<Task>> {
-    let (services, nodes) = (services.to_vec(), nodes.to_vec());
+    let services = services.to_vec();
+    let nodes = nodes.to_vec();
     let request = pb::ListTasksRequest { services, nodes, brief: true, ..Default::default() };
     let Tasks(tasks) = decode_one(client.tasks(request).await?.tasks)?;
     Ok(tasks)

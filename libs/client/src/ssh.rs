@@ -94,7 +94,8 @@ async fn open_channel(address: SshAddress) -> Result<Channel> {
     // Connect first, because the channel's own error has little detail.
     let mut first = Some(dial(&address).await?);
     let connector = tower::service_fn(move |_: Uri| {
-        let (first, address) = (first.take(), address.clone());
+        let first = first.take();
+        let address = address.clone();
         async move {
             if let Some(stream) = first {
                 return Ok(TokioIo::new(stream));
@@ -113,7 +114,8 @@ async fn dial(address: &SshAddress) -> Result<BufReader<UnixStream>> {
         |reason: &str| Error::new(Code::Unavailable, format!("cannot connect to {address}: {reason}"));
     let (mut ssh, stream) = spawn(address).map_err(|error| failed(&error.to_string()))?;
     let stderr = tokio::spawn(read_stderr(ssh.stderr.take().expect("stderr is piped")));
-    let (mut stream, mut line) = (BufReader::new(stream).take(OUTPUT_BYTES_MAX), Vec::new());
+    let mut stream = BufReader::new(stream).take(OUTPUT_BYTES_MAX);
+    let mut line = Vec::new();
     while stream.read_until(b'\n', &mut line).await.is_ok_and(|count| count > 0) {
         if line.ends_with(GREETING) {
             tokio::spawn(async move { ssh.wait().await });

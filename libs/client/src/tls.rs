@@ -85,13 +85,16 @@ impl ApiAddress {
         ca_hash: &str,
         user: Option<ClientCertificate<'_>>,
     ) -> ResponseFuture<'static, Connection> {
-        let (address, config) = (self.clone(), client_config(ca_hash, user));
+        let address = self.clone();
+        let config = client_config(ca_hash, user);
         Box::pin(async move {
             let tls = TlsConnector::from(Arc::new(config?));
             // Connect first, because the channel's own error has little detail.
             let mut first = Some(address.dial(&tls).await?);
             let connector = tower::service_fn(move |_: Uri| {
-                let (first, address, tls) = (first.take(), address.clone(), tls.clone());
+                let first = first.take();
+                let address = address.clone();
+                let tls = tls.clone();
                 async move {
                     match first {
                         Some(stream) => Ok(TokioIo::new(stream)),
@@ -170,7 +173,8 @@ impl ServerCertVerifier for PinnedRoot {
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
         let root = chain.iter().find(|it| ca_hash(it) == self.hash).ok_or(CertificateError::UnknownIssuer)?;
-        let (mut roots, leaf) = (RootCertStore::empty(), ParsedCertificate::try_from(leaf)?);
+        let mut roots = RootCertStore::empty();
+        let leaf = ParsedCertificate::try_from(leaf)?;
         roots.add(root.clone())?;
         verify_server_cert_signed_by_trust_anchor(&leaf, &roots, chain, now, self.algorithms.all)?;
         // Check the name as well: worker and user certificates have the same root, but lack the API server's name.

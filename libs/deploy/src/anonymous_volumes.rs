@@ -20,7 +20,8 @@ pub async fn warn_about_ephemeral_volumes(
         fetch_existing_services(client, names).await.iter().filter(|service| !keeps_volumes(service))
     {
         for container in &service.spec.task.containers {
-            let (name, paths) = (&service.spec.name, images.unmounted_paths(client, container).await);
+            let name = &service.spec.name;
+            let paths = images.unmounted_paths(client, container).await;
             let warning = |path| Warning::EphemeralVolume { service: name.clone(), path };
             reporter.warn_all(paths.into_iter().map(warning).collect())?;
         }

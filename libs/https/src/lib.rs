@@ -118,7 +118,8 @@ impl HttpsClient {
         http_proxy: Option<Intercept>,
     ) -> Result<Response<Incoming>> {
         let uri = request.uri().clone();
-        let (server, path) = (host_and_port(&uri)?, uri.path_and_query().map_or("/", PathAndQuery::as_str));
+        let server = host_and_port(&uri)?;
+        let path = uri.path_and_query().map_or("/", PathAndQuery::as_str);
         request.headers_mut().insert(HOST, HeaderValue::from_str(server)?);
         let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
         let stream: Box<dyn Stream> = if let Some(proxy) = http_proxy {

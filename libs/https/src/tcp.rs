@@ -129,7 +129,8 @@ mod tests {
     #[tokio::test]
     async fn an_unreachable_address_does_not_delay_the_next_one() {
         let begun = std::time::Instant::now();
-        let (dead, alive) = ("[::1]:5", "127.0.0.1:5");
+        let dead = "[::1]:5";
+        let alive = "127.0.0.1:5";
         let connected = connect_first(addresses(&[dead, alive]), |at| async move {
             match at {
                 SocketAddr::V6(_) => std::future::pending().await,

@@ -237,7 +237,9 @@ pub fn digest(bytes: &[u8]) -> String {
 
 /// Computes the size and digest of a file.
 pub fn hash(mut file: impl Read) -> io::Result<Content> {
-    let (mut context, mut size, mut buffer) = (Context::new(&SHA256), 0, [0; 32 << 10]);
+    let mut context = Context::new(&SHA256);
+    let mut size = 0;
+    let mut buffer = [0; 32 << 10];
     loop {
         match file.read(&mut buffer) {
             Ok(0) => return Ok(Content::File { digest: hex(context.finish()), size }),

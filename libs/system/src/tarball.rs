@@ -123,7 +123,9 @@ impl<R: Read> Reader<R> {
     /// [`io::ErrorKind::UnexpectedEof`] if it is incomplete, and errors of the underlying reader.
     #[allow(clippy::should_implement_trait, reason = "the data of an entry is read from the reader itself")]
     pub fn next(&mut self) -> io::Result<Option<Entry>> {
-        let (mut long_name, mut long_link, mut records) = (None, None, None);
+        let mut long_name = None;
+        let mut long_link = None;
+        let mut records = None;
         loop {
             let Some(header) = self.read_header()? else {
                 if long_name.is_some() || long_link.is_some() || records.is_some() {
@@ -163,7 +165,8 @@ impl<R: Read> Reader<R> {
         if io::copy(&mut self.inner.by_ref().take(skip), &mut io::sink())? < required {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        (self.remaining, self.padding) = (0, 0);
+        self.remaining = 0;
+        self.padding = 0;
 
         let mut block = [0; BLOCK_SIZE];
         let mut filled = 0;

@@ -20,7 +20,8 @@ pub struct Usage {
 
 /// Measures a tree. Files that disappear meanwhile are left out.
 pub fn measure_tree(root: &Path) -> io::Result<Usage> {
-    let (mut usage, mut linked) = (Usage::default(), HashSet::new());
+    let mut usage = Usage::default();
+    let mut linked = HashSet::new();
     walk(root, 0, &mut |_, metadata| {
         if metadata.is_dir() || metadata.nlink() == 1 || linked.insert(metadata.ino()) {
             usage.bytes = usage.bytes.saturating_add(metadata.blocks().saturating_mul(512));

@@ -137,7 +137,8 @@ impl Disk {
 
     /// Takes a move to this machine one stage further, if the source has `served` its rows.
     pub fn pull(&mut self, name: &str, transfer: &AssignedMove, served: Result<Option<Rows>, &str>) {
-        let (location, generation) = (CopyLocation::Incoming, transfer.generation);
+        let location = CopyLocation::Incoming;
+        let generation = transfer.generation;
         let Some(at) = self.position(name, location, Some(generation)) else {
             let base = self.position(name, CopyLocation::Stale, Some(transfer.base_generation));
             let rows = base.map(|at| self.copies.remove(at).1).unwrap_or_default();
@@ -171,7 +172,9 @@ impl Disk {
             CopyStep::Stamp(generation) => (copy.generation, copy.sealed_for) = (generation, 0),
             CopyStep::Seal(generation) => copy.sealed_for = generation,
             CopyStep::Displace => {
-                (copy.location, copy.generation, copy.sealed_for) = (CopyLocation::Stale, free, 0);
+                copy.location = CopyLocation::Stale;
+                copy.generation = free;
+                copy.sealed_for = 0;
             }
             CopyStep::Promote(location, _) => {
                 let is_complete = location == CopyLocation::Stale || copy.stage == MoveStage::Complete;

@@ -30,10 +30,8 @@ impl World {
     }
 
     pub(super) fn see(&mut self, id: NodeId, task: TaskId, seen: Observation) {
-        let (ran, runs) = (
-            self.machines[&id].runs(task),
-            matches!(seen, Observation::Running { .. } | Observation::Starting { .. }),
-        );
+        let ran = self.machines[&id].runs(task);
+        let runs = matches!(seen, Observation::Running { .. } | Observation::Starting { .. });
         if !ran && runs {
             self.check_rows(id, task);
         }

@@ -193,7 +193,8 @@ impl World {
             Role::Worker => cluster.tokens.worker.clone(),
             Role::Manager => cluster.tokens.manager.clone(),
         };
-        let (os, arch) = ("linux".into(), "x86_64".into());
+        let os = "linux".into();
+        let arch = "x86_64".into();
         let description = Description { capacity, os, arch, level, ..Description::default() };
         let addr = format!("10.9.0.{}:2377", self.addresses + 2);
         self.addresses += 1;
@@ -210,7 +211,8 @@ impl World {
         };
         // A restored cluster has forgotten the machine that had this id.
         if let Some(mut forgotten) = self.unplug(id) {
-            (forgotten.heartbeats, forgotten.powered) = (false, false);
+            forgotten.heartbeats = false;
+            forgotten.powered = false;
             self.machines.insert(NodeId(self.addresses as u64), forgotten);
         }
         self.boot(id, hostname, &addr, description);
@@ -246,7 +248,8 @@ impl World {
             reports: Vec::new(),
         };
         self.machines.insert(id, machine);
-        let (hostname, addr) = (hostname.into(), addr.into());
+        let hostname = hostname.into();
+        let addr = addr.into();
         self.submit(&Request::OpenSession(SessionRequest { node: id, hostname, addr, description }))
             .expect("a member");
         self.heartbeats.record_heartbeat(id, self.now);
@@ -271,7 +274,8 @@ impl World {
             rswarm_control::admission::restore_number_offset(backup, self.now) + self.index;
         self.state = State::restore(snapshot);
         self.followers = [1, 7, 60].map(Follower::new);
-        let (node, addr) = (self.node_named(BOOTSTRAP_NODE), "10.9.0.1:2377".into());
+        let node = self.node_named(BOOTSTRAP_NODE);
+        let addr = "10.9.0.1:2377".into();
         self.commit(vec![Change::StartAnew { epoch, node, addr }]).expect("a later incarnation");
         self.new_leader();
         let connected = self.machines.iter().filter(|(_, machine)| machine.heartbeats);
@@ -317,7 +321,8 @@ impl World {
         if heartbeats && !machine.heartbeats && machine.powered {
             machine.reports = machine.worker.all_reports();
             if let Some(node) = node {
-                let (hostname, addr) = (node.hostname.clone(), node.addr.clone());
+                let hostname = node.hostname.clone();
+                let addr = node.addr.clone();
                 let description = Description { level: machine.level, ..node.description.clone() };
                 let session = SessionRequest { node: id, hostname, addr, description };
                 self.submit(&Request::OpenSession(session)).expect("a member");
@@ -343,7 +348,8 @@ impl World {
         self.due = self.now;
         let machine = self.machine(id);
         machine.groups.clear();
-        (machine.heartbeats, machine.powered) = (false, false);
+        machine.heartbeats = false;
+        machine.powered = false;
         machine.waiting.clear();
     }
 

@@ -136,7 +136,8 @@ fn fails<T: std::fmt::Debug>(result: Result<T, String>, expected: &str) {
 
 #[test]
 fn a_grant_from_another_team_does_not_move_a_user() {
-    let (mut team, name) = (Team::new(), accounts::oidc_user_name("ann"));
+    let mut team = Team::new();
+    let name = accounts::oidc_user_name("ann");
     team.set_issuer(ISSUER).unwrap();
     team.root(grant(Group, "team", Editor, "shop")).unwrap();
     team.log_in(&name, oidc(ISSUER)).unwrap();
@@ -189,7 +190,8 @@ fn a_login_can_be_retried_briefly_and_lasts_thirty_days() {
     let mut team = Team::new();
     let ann = team.user("ann", Viewer, "shop");
     for (delay_ms, succeeds) in [(1000, true), (60_000, false)] {
-        (team.sessions, team.now) = (0, WallTime(delay_ms));
+        team.sessions = 0;
+        team.now = WallTime(delay_ms);
         assert_eq!(team.log_in("ann", one_time("secret")).is_ok(), succeeds);
     }
     team.now = WallTime(30 * 24 * HOUR_MS);
@@ -219,7 +221,8 @@ fn credentials_end_with_their_user_and_do_not_return_with_the_name() {
 #[test]
 fn an_admin_manages_only_their_namespace() {
     let mut team = Team::new();
-    let (ann, bob) = (team.user("ann", Admin, "default"), team.user("bob", Editor, "default"));
+    let ann = team.user("ann", Admin, "default");
+    let bob = team.user("bob", Editor, "default");
     team.token(&Caller::root().identity, "global", "*").unwrap();
     for (actor, namespace) in [(&ann, "blog"), (&ann, "*"), (&ann, "absent"), (&bob, "default")] {
         fails(team.act(actor, grant(User, "bob", Viewer, namespace)), "may not");
@@ -254,7 +257,8 @@ fn only_force_on_a_socket_removes_the_last_cluster_admin() {
 
 #[test]
 fn an_oidc_user_has_their_groups_only_for_one_certificate_and_issuer() {
-    let (mut team, name) = (Team::new(), accounts::oidc_user_name("ann"));
+    let mut team = Team::new();
+    let name = accounts::oidc_user_name("ann");
     team.user("ann", Admin, "*");
     team.set_issuer(ISSUER).unwrap();
     fails(team.log_in(&name, oidc(ISSUER)), "has no role");

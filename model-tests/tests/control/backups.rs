@@ -46,7 +46,8 @@ fn service(world: &mut World, line: &str) {
 fn secret(world: &mut World, name: &str, text: &str) {
     let added = submit(world, Request::AddPayload(RedactedBytes(text.as_bytes().into())));
     let Ok(RequestResult::Payload(payload)) = added else { panic!("{added:?}") };
-    let (kind, labels) = (ContentKind::Secret, Labels::new());
+    let kind = ContentKind::Secret;
+    let labels = Labels::new();
     submit(
         world,
         Request::CreateContent(ContentSpec { kind, name: name.into(), labels, template: false, payload }),
@@ -326,7 +327,8 @@ fn a_restored_cluster_has_no_runs_and_suspended_policies() {
     act(&mut world, "data", BackupAction::Cancel).unwrap();
     act(&mut world, "data", BackupAction::Run).unwrap();
     stop_writers(&mut world, true);
-    let (hostname, addr) = ("new".into(), "10.9.1.1:2377".into());
+    let hostname = "new".into();
+    let addr = "10.9.1.1:2377".into();
     let description = Description { level: rswarm_control::level::LATEST, ..Description::default() };
     let node = BootstrapNode { hostname, addr, availability: Availability::Active, description };
     world.state = admission::restore(&world.state, &node, 99, admission::RestoreMode::Recover, world.now)

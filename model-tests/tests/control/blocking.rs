@@ -233,9 +233,10 @@ fn parse(file: &str, source: &str) -> Vec<Function> {
         while !["{", ";", ""].contains(&token(at)) {
             at = if "([".contains(token(at)) { close(at) } else { at } + 1;
         }
-        let (end, is_async) =
-            (if token(at) == "{" { close(at) } else { at }, token(start.wrapping_sub(1)) == "async");
-        let (mut calls, mut async_until) = (Vec::new(), if is_async { end } else { 0 });
+        let end = if token(at) == "{" { close(at) } else { at };
+        let is_async = token(start.wrapping_sub(1)) == "async";
+        let mut calls = Vec::new();
+        let mut async_until = if is_async { end } else { 0 };
         while at < end {
             if token(at) == "async" {
                 async_until = async_until.max((at..end).find(|at| token(*at) == "{").map_or(end, close));

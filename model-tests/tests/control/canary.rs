@@ -102,8 +102,11 @@ impl Web {
 
     /// The leader's decisions if each of the four gateways reports these canary requests and errors.
     fn decisions(&self, requests: u64, errors: u64) -> Vec<Change> {
-        let (mut reports, mut total, web) = (LoadReports::default(), Comparison::default(), self.service());
-        (total.stable.responses[0], total.canary.responses[0]) = (requests * 9, requests);
+        let mut reports = LoadReports::default();
+        let mut total = Comparison::default();
+        let web = self.service();
+        total.stable.responses[0] = requests * 9;
+        total.canary.responses[0] = requests;
         total.canary.server_errors = errors;
         for node in self.0.state.nodes() {
             let canaries =
@@ -126,7 +129,8 @@ impl Web {
 fn a_passing_canary_is_promoted_after_its_duration_even_by_another_leader() {
     let mut web = Web::routed();
     web.start("image=v2", TENTH);
-    let (first, before) = (web.ids("v2")[0], web.service());
+    let first = web.ids("v2")[0];
+    let before = web.service();
     assert_eq!(before.traffic_split(), Some(TrafficSplit { spec_version: 2, percent: 10 }));
     assert_eq!(web.decisions(100, 0), []);
     web.0.new_leader();
@@ -242,8 +246,8 @@ fn too_little_traffic_is_inconclusive_until_someone_decides() {
 fn a_canary_that_fails_or_does_not_fit_is_rolled_back_without_touching_stable_tasks() {
     for options in ["image=broken", "image=missing", "image=done", "max=1", "memory=5"] {
         let mut spec = spec("web", 3, "v1");
-        (spec.update.order, spec.update.progress_deadline) =
-            (UpdateOrder::StartFirst, Duration::from_secs(5));
+        spec.update.order = UpdateOrder::StartFirst;
+        spec.update.progress_deadline = Duration::from_secs(5);
         let mut web = Web::create(spec);
         web.run(2);
         let stable = web.serving();
@@ -287,7 +291,8 @@ fn the_weight_of_a_running_canary_changes_without_a_revision() {
 #[test]
 fn blue_green_switches_at_once_and_keeps_the_old_tasks_for_five_minutes() {
     let mut web = Web::routed();
-    let (blue, percent) = (web.ids("v1"), |web: &Web| web.service().traffic_split().map(|it| it.percent));
+    let blue = web.ids("v1");
+    let percent = |web: &Web| web.service().traffic_split().map(|it| it.percent);
     for rolls_back in [true, false] {
         web.start("image=v2", BLUE_GREEN);
         assert_eq!((web.ids("v2").len(), percent(&web), web.stage()), (3, Some(0), Stage::CanaryReady));
@@ -403,7 +408,9 @@ fn plans_during_a_canary_tell_its_tasks_from_the_stable_ones() {
     use rswarm_control::report::dry_run::{SlotChange, request_warnings, simulate};
     let mut web = Web::routed();
     web.start("image=v2", TENTH);
-    let (state, now, service) = (&web.0.state, web.0.now, || "web".to_owned());
+    let state = &web.0.state;
+    let now = web.0.now;
+    let service = || "web".to_owned();
     let changed = |request: &Request| {
         let slots = simulate(state, request, now).unwrap().0.placements.into_iter();
         let slots = slots.filter(|it| it.change != SlotChange::Stays);
@@ -417,7 +424,8 @@ fn plans_during_a_canary_tell_its_tasks_from_the_stable_ones() {
     );
 
     let stable = web.serving()[0].node.unwrap().to_string();
-    let (node, availability) = (stable, Some(Availability::Drain));
+    let node = stable;
+    let availability = Some(Availability::Drain);
     let drain = rswarm_control::admission::NodeUpdate { node, availability, ..Default::default() };
     assert!(changed(&Request::UpdateNode(drain)).contains("web.1 Replaced"));
 

@@ -49,7 +49,8 @@ fn act(world: &mut World, action: CronAction) -> Result<(), String> {
 }
 
 fn create(world: &mut World, spec: CronSpec, job: ServiceSpec) -> Result<(), String> {
-    let (name, now) = (job.name.clone(), WallTime(world.now.0));
+    let name = job.name.clone();
+    let now = WallTime(world.now.0);
     let action = CronAction::Create { spec, job: Box::new(job), networks: vec![] };
     submit(world, &Request::ChangeCronJob { name, action, now })
 }

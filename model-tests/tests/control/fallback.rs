@@ -12,7 +12,8 @@ const ORDERS: [UpdateOrder; 2] = [UpdateOrder::StartFirst, UpdateOrder::StopFirs
 /// A service with the update settings of a Deployment.
 fn deployment(image: &str, replicas: u32, order: UpdateOrder) -> Web {
     let mut spec = spec("web", replicas, image);
-    (spec.update.order, spec.update.max_failure_permille) = (order, 1000);
+    spec.update.order = order;
+    spec.update.max_failure_permille = 1000;
     spec.update.monitor = Default::default();
     Arc::make_mut(&mut spec.task).restart.in_place = true;
     let mut web = Web::create(spec);
@@ -38,8 +39,8 @@ fn pause(web: &mut Web, paused: bool) {
 fn old_tasks_of_a_stuck_update_are_replaced_from_the_stable_revision() {
     for (order, replicas) in [(ORDERS[0], 1), (ORDERS[0], 3), (ORDERS[1], 3)] {
         for (image, seconds) in [("missing", 20), ("broken", 20), ("checked", 20), ("missing", 700)] {
-            let (mut web, case) =
-                (deployment("slow", replicas, order), format!("{order:?} {replicas} {image} {seconds}"));
+            let mut web = deployment("slow", replicas, order);
+            let case = format!("{order:?} {replicas} {image} {seconds}");
             web.update(&format!("image={image}"), |_| ()).unwrap();
             web.0.run_coarsely(std::time::Duration::from_secs(seconds));
             let healthy = web.slots();

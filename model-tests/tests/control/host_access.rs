@@ -66,7 +66,8 @@ fn with(mut spec: ServiceSpec, settings: &str) -> ServiceSpec {
         let (first, rest) = value.split_once('=').unwrap_or((value, ""));
         let task = Arc::make_mut(&mut spec.task);
         let container = &mut task.containers[0];
-        let (options, target) = (&mut container.options, format!("/mnt/{}", container.mounts.len()));
+        let options = &mut container.options;
+        let target = format!("/mnt/{}", container.mounts.len());
         match key {
             "bind" | "bind-ro" => container.mounts.push(Mount::Bind {
                 source: first.into(),
@@ -77,7 +78,8 @@ fn with(mut spec: ServiceSpec, settings: &str) -> ServiceSpec {
             }),
             // NAME;TYPE;DEVICE;OPTIONS
             "volume" => {
-                let (mut mount, mut parts) = (Mount::anonymous(&target), value.split(';').map(String::from));
+                let mut mount = Mount::anonymous(&target);
+                let mut parts = value.split(';').map(String::from);
                 if let Mount::Volume { source, spec, .. } = &mut mount {
                     *source = parts.next().unwrap();
                     spec.options = ["type", "device", "o"].map(String::from).into_iter().zip(parts).collect();
@@ -154,7 +156,8 @@ fn stack(settings: &str) -> DeclaredSet {
 
 fn cron(name: &str, settings: &str) -> Request {
     let schedule = Schedule { expressions: vec!["30 2 * * *".into()], ..Schedule::default() };
-    let (spec, job) = (CronSpec { schedule, ..CronSpec::default() }, service(name, settings).into());
+    let spec = CronSpec { schedule, ..CronSpec::default() };
+    let job = service(name, settings).into();
     Request::ChangeCronJob {
         name: name.into(),
         action: CronAction::Create { spec, job, networks: Vec::new() },
@@ -164,7 +167,8 @@ fn cron(name: &str, settings: &str) -> Request {
 
 /// A policy for `shop/data` with a hook.
 fn backup(destination: &str, credentials: &str) -> Request {
-    let (destinations, before) = (vec![destination.into()], vec!["id".into()]);
+    let destinations = vec![destination.into()];
+    let before = vec!["id".into()];
     let spec = BackupSpec { destinations, before, credentials: credentials.into(), ..BackupSpec::default() };
     Request::ChangeBackup { volume: "shop/data".into(), action: BackupAction::Set(spec.into()), now: NOW }
 }

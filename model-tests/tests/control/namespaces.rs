@@ -142,7 +142,8 @@ fn the_same_stack_runs_side_by_side_with_its_own_credentials() {
     let world = &mut world();
     let credentials = ["", "shop/"]
         .map(|prefix| add_content(world, ContentKind::Credential, &format!("{prefix}registry.test")));
-    let (mut web, db) = (spec("app_web", 1, "registry.test/web"), spec("app_db", 1, "registry.test/db"));
+    let mut web = spec("app_web", 1, "registry.test/web");
+    let db = spec("app_db", 1, "registry.test/db");
     web.depends_on.insert("app_db".into(), Condition::Started);
     task(&mut web).placement.affinities.push(Affinity::parse(AffinityRule::Together, "app_db").unwrap());
     let networks = vec![Joined { network: "app_net".into(), ..Default::default() }];
@@ -195,7 +196,8 @@ fn a_network_is_shared_only_while_both_sides_consent() {
     submit_as(world, "shop", &join).unwrap();
     assert!(world.commit(concurrent).is_err() && world.submit(&step(ShareAction::Unshare)).is_err());
 
-    let (service, spec) = ("shop/web".to_owned(), spec("shop/web", 0, "demo"));
+    let service = "shop/web".to_owned();
+    let spec = spec("shop/web", 0, "demo");
     world
         .submit(&Request::UpdateService { service: service.clone(), version: None, spec, networks: vec![] })
         .unwrap();

@@ -110,7 +110,8 @@ fn an_update_with_restarts_in_place_waits_for_a_failing_slot() {
         [(UpdateOrder::StopFirst, "2:v1 3:v1"), (UpdateOrder::StartFirst, "1:v1 2:v1 3:v1")]
     {
         let mut spec = spec("web", 3, "v1");
-        (spec.update.order, spec.update.max_failure_permille) = (order, 1000);
+        spec.update.order = order;
+        spec.update.max_failure_permille = 1000;
         std::sync::Arc::make_mut(&mut spec.task).restart.in_place = true;
         let mut web = Web::create(spec);
         web.run(2);

@@ -194,7 +194,8 @@ fn request(world: &World, act: &Act, number: usize) -> Option<Request> {
         }
         Act::Scale(at, replicas) => Request::ScaleService { service: named(*at)?, replicas: *replicas },
         Act::Drain(at) => {
-            let (node, availability) = (format!("n{at}"), Some(Availability::Drain));
+            let node = format!("n{at}");
+            let availability = Some(Availability::Drain);
             Request::UpdateNode(NodeUpdate { node, availability, ..NodeUpdate::default() })
         }
         Act::Rollback(at) => Request::RollbackService { service: named(*at)?, version: None, to: None },

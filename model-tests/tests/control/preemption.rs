@@ -173,14 +173,16 @@ fn a_drain_respects_only_an_explicit_budget_and_setting_one_restarts_nothing() {
         let mut world = cluster(2, 6);
         create(&mut world, "low", 6, 1, priority(100));
         let mut spec = world.state.service_by_name("low").unwrap().spec.clone();
-        (spec.update.parallelism, spec.scheduling) = (0, Some(Scheduling { max_disrupted, ..priority(7) }));
+        spec.update.parallelism = 0;
+        spec.scheduling = Some(Scheduling { max_disrupted, ..priority(7) });
         let update =
             Request::UpdateService { service: "low".into(), version: None, spec, networks: Vec::new() };
         world.submit(&update).unwrap();
         assert_eq!(run(&mut world), 0);
         let Node { id: node, meta, role, labels, taints, .. } =
             Node::clone(world.state.node(world.node_named("n1")).unwrap());
-        let (version, availability) = (meta.version, Availability::Drain);
+        let version = meta.version;
+        let availability = Availability::Drain;
         world.commit(vec![Change::UpdateNode { node, version, role, availability, labels, taints }]).unwrap();
         assert_eq!(run(&mut world), at_once);
         assert_eq!(drain::remaining_tasks(&world.state, node), []);

@@ -134,7 +134,8 @@ fn create(world: &mut World, service: u8) {
     let task = Arc::make_mut(&mut spec.task);
     task.resources.reservations.memory_bytes = GIB;
     task.restart.delay = Duration::from_secs(1);
-    let (protocol, mode) = (Protocol::Tcp, PortMode::Ingress);
+    let protocol = Protocol::Tcp;
+    let mode = PortMode::Ingress;
     spec.endpoint.ports.push(PortSpec {
         published: None,
         target: 80,
@@ -164,7 +165,8 @@ fn update(world: &mut World, service: u8, image: &str) {
 }
 
 fn set_availability(world: &mut World, node: NodeId, availability: Availability) {
-    let (node, availability) = (node.to_string(), Some(availability));
+    let node = node.to_string();
+    let availability = Some(availability);
     world
         .submit(&Request::UpdateNode(NodeUpdate { node, availability, ..NodeUpdate::default() }))
         .expect("a node");

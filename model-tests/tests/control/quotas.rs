@@ -71,7 +71,8 @@ fn create_cron(world: &mut World) -> Outcome {
     let job = Box::new(spec("shop/job", 1, "demo"));
     let schedule = Schedule { expressions: vec!["* * * * *".into()], ..Schedule::default() };
     let spec = CronSpec { schedule, overlap: Overlap::Allow, ..CronSpec::default() };
-    let (action, now) = (CronAction::Create { spec, job, networks: vec![] }, WallTime(world.now.0));
+    let action = CronAction::Create { spec, job, networks: vec![] };
+    let now = WallTime(world.now.0);
     submit(world, &Request::ChangeCronJob { name: "shop/job".into(), action, now })
 }
 
@@ -128,7 +129,8 @@ fn a_start_first_update_exceeds_the_quota_by_at_most_a_quarter() -> Outcome {
         let world = &mut cluster(&[("tasks", quota.into())]);
         create(world, web(quota, |_| ()))?;
         let mut next = web(quota, |task| task.force = 1);
-        (next.update.order, next.update.parallelism) = (UpdateOrder::StartFirst, 0);
+        next.update.order = UpdateOrder::StartFirst;
+        next.update.parallelism = 0;
         next.update.healthy_time = Duration::from_secs(3);
         world.submit(&update(next)).expect("it needs no more");
         let counts = (0..120).map(|_| {
@@ -182,7 +184,8 @@ fn a_global_service_waits_for_quota_on_a_new_node() -> Outcome {
 fn a_global_service_keeps_its_share_while_a_node_is_away() -> Outcome {
     let world = &mut cluster(&[]);
     create(world, ServiceSpec { mode: Mode::Global, ..web(1, |_| ()) })?;
-    let (count, node) = (world.running().len(), world.node_named("n1"));
+    let count = world.running().len();
+    let node = world.node_named("n1");
     set_quota(world, &[("tasks", count as u64)]);
     world.power_off(node);
     world.run_coarsely(Duration::from_secs(60));

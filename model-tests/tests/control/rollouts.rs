@@ -95,7 +95,8 @@ impl Shop {
         if self.world.submit(request).is_err() {
             return Vec::new();
         }
-        let (state, since) = (&self.world.state, self.world.now);
+        let state = &self.world.state;
+        let since = self.world.now;
         let wait = |name: &&str| {
             let service = state.service_by_name(name).expect("it is deployed");
             let version = RequestCommit::Index(state.applied_index()).version(service);
@@ -388,7 +389,8 @@ fn a_rotated_secret_outlasts_deployments_until_its_file_changes() {
     assert_eq!(current(&shop), Some(rotated));
     shop.deploy(with(3, edited));
     assert_eq!(current(&shop), Some(edited));
-    let (state, rollback) = (&shop.world.state, Request::RollbackSet { owner: "shop".into(), to: Some(2) });
+    let state = &shop.world.state;
+    let rollback = Request::RollbackSet { owner: "shop".into(), to: Some(2) };
     let warnings = rswarm_control::report::dry_run::request_warnings(state, &rollback, state.cluster_time());
     assert!(warnings.concat().contains("secret key uses the value"), "{warnings:?}");
     shop.world.submit(&rollback).expect("it is in the history");
@@ -493,7 +495,8 @@ fn only_a_deployment_of_both_services_ends_the_wait_for_a_failed_migration() {
     let only_migration =
         DeclaredSet { services: project(1, "done", "app").services[..1].into(), ..project(1, "", "") };
     for way in ["revert", "scale", "restart"] {
-        let (mut shop, mut bad) = (Shop::deployed(), project(2, "broken", "app"));
+        let mut shop = Shop::deployed();
+        let mut bad = project(2, "broken", "app");
         if way == "restart" {
             bad.services[0].spec.update.failure_action = FailureAction::Rollback;
         }
@@ -537,7 +540,8 @@ fn bad_releases_in_a_row_cost_only_one_replica() {
         .into_iter()
         .flat_map(|it| [(it, UpdateOrder::StopFirst), (it, UpdateOrder::StartFirst)])
     {
-        let (mut shop, update) = (Shop::new(), UpdateConfig { order, ..UpdateConfig::default() });
+        let mut shop = Shop::new();
+        let update = UpdateConfig { order, ..UpdateConfig::default() };
         let waits = shop.submit(&servers(1, "app", update.clone()), &["web"], false);
         shop.finish(&waits);
         for mark in 2..5 {
@@ -566,8 +570,8 @@ fn bad_releases_in_a_row_cost_only_one_replica() {
 
 #[test]
 fn a_server_that_exits_with_0_at_once_is_rolled_back() {
-    let (mut shop, update) =
-        (Shop::new(), UpdateConfig { failure_action: FailureAction::Rollback, ..UpdateConfig::default() });
+    let mut shop = Shop::new();
+    let update = UpdateConfig { failure_action: FailureAction::Rollback, ..UpdateConfig::default() };
     for (mark, image, end) in [(1, "app", Stage::Succeeded), (2, "done", Stage::RolledBack)] {
         let waits = shop.submit(&servers(mark, image, update.clone()), &["web"], false);
         assert_eq!((shop.finish(&waits), shop.running("web")), (vec![end], vec![1; 3]));
@@ -756,7 +760,8 @@ proptest! {
 
     #[test]
     fn a_wait_succeeds_only_if_its_own_spec_ran_and_always_ends(events in prop::collection::vec(event(), 1..16)) {
-        let (shop, last) = (Shop::deployed(), project(1, "done", "app"));
+        let shop = Shop::deployed();
+        let last = project(1, "done", "app");
         let mut history = History { shop, waits: Vec::new(), last, migrated: [1].into(), gated: BTreeSet::new() };
         for (mark, event) in (2..).zip(&events) {
             history.happen(event, mark);

@@ -27,7 +27,8 @@ fn scenarios_produce_their_expected_output() {
 }
 
 fn play(script: &str) -> String {
-    let (mut world, mut out) = (World::new(), String::new());
+    let mut world = World::new();
+    let mut out = String::new();
     for line in script.lines().filter(|line| !line.starts_with("  ")) {
         say!(out, "{line}");
         let words: Vec<&str> = line.split_whitespace().collect();
@@ -195,14 +196,18 @@ pub fn command(world: &mut World, words: &[&str], out: &mut String) -> Result<()
 /// Prints the tasks that would be unschedulable after the loss of each node.
 fn spare(world: &World, out: &mut String) {
     let spare = rswarm_control::report::headroom::compute_headroom(&world.state, world.now);
-    let (examined, of) = (spare.examined_nodes, spare.candidate_nodes);
+    let examined = spare.examined_nodes;
+    let of = spare.candidate_nodes;
     if spare.intolerable_losses.is_empty() {
         say!(out, "  any of {of} nodes may be lost");
     }
     assert_eq!(examined, of, "a small cluster is looked at as a whole");
     for loss in &spare.intolerable_losses {
         for short in &loss.shortfalls {
-            let (host, tasks, name, why) = (&loss.hostname, short.tasks, &short.name, &short.reason);
+            let host = &loss.hostname;
+            let tasks = short.tasks;
+            let name = &short.name;
+            let why = &short.reason;
             say!(out, "  {host}: {tasks} of {name}: {why}");
         }
     }
@@ -236,7 +241,8 @@ pub fn described(words: &[&str], mut spec: ServiceSpec) -> ServiceSpec {
             "replicas" => spec.mode = Mode::Replicated { replicas: value.parse().expect("a number") },
             "job" | "global-job" => {
                 task.restart.condition = RestartCondition::OnFailure;
-                let (max_concurrent, deadline) = (0, Duration::ZERO);
+                let max_concurrent = 0;
+                let deadline = Duration::ZERO;
                 spec.mode = match key {
                     "job" => Mode::ReplicatedJob { completions: 1, max_concurrent, deadline },
                     _ => Mode::GlobalJob { deadline },
@@ -472,7 +478,9 @@ fn nodes(world: &World, out: &mut String) {
     for node in nodes {
         let member_id = node.raft.map_or(String::new(), |raft| format!(" seat {raft}"));
         let colon = if node.message.is_empty() { "" } else { ": " };
-        let (name, role, message) = (&node.hostname, node.role, &node.message);
+        let name = &node.hostname;
+        let role = node.role;
+        let message = &node.message;
         say!(out, "  {name} {role}{member_id} {:?} {:?}{colon}{message}", node.availability, node.status);
     }
 }
@@ -489,8 +497,8 @@ fn progress(world: &World, name: &str, out: &mut String) {
         ..
     } = progress;
     if progress.is_job {
-        let (completed, wanted) =
-            (progress.completed, convergence::desired_task_count(&world.state, service));
+        let completed = progress.completed;
+        let wanted = convergence::desired_task_count(&world.state, service);
         say!(out, "  {verdict:?}: {running}/{wanted} ({completed}/{replicas} completed)");
         if let Some(problem) = progress.stuck_task {
             say!(out, "  {}: {}", problem.name, problem.message);

@@ -38,7 +38,8 @@ impl Shop {
         let file = b"RESTIC_PASSWORD=correct-horse-battery\nAWS_ACCESS_KEY_ID=b\nAWS_SECRET_ACCESS_KEY=c\n";
         let added = world.submit(&Request::AddPayload(RedactedBytes(file.as_slice().into())));
         let Ok(RequestResult::Payload(payload)) = added else { panic!("{added:?}") };
-        let (mut db, mut report) = (spec("db", 1, "app"), spec("report", 1, "app"));
+        let mut db = spec("db", 1, "app");
+        let mut report = spec("report", 1, "app");
         mount_data(&mut db);
         apply_cron_defaults(&mut report);
         report.labels.insert(STACK_LABEL.into(), "shop".into());
@@ -83,7 +84,8 @@ impl Shop {
 
     /// Deploys a variant of the set, and describes the changes.
     fn deploy(&mut self, edit: impl FnOnce(&mut DeclaredSet)) -> String {
-        let (mut set, before) = (self.set.clone(), self.world.state.clone());
+        let mut set = self.set.clone();
+        let before = self.world.state.clone();
         edit(&mut set);
         self.submit(&Request::ApplySet(set.clone()));
         let changed = object_outcomes(&before, &self.world.state, &set)

@@ -62,7 +62,8 @@ fn set(form: &Form, texts: [PayloadId; 2]) -> DeclaredSet {
         let mut spec = spec(&format!("shop_{number}"), 2, &format!("v{}", form.image));
         let container = &mut Arc::make_mut(&mut spec.task).containers[0];
         if form.has_config {
-            let (name, mode) = ("shop_conf".into(), ContentFile::DEFAULT_MODE);
+            let name = "shop_conf".into();
+            let mode = ContentFile::DEFAULT_MODE;
             container.options.configs.push(ContentFile { name, mode, ..ContentFile::default() });
         }
         let back =

@@ -21,7 +21,8 @@ fn populated(mut world: World, update_config: &UpdateConfig) -> World {
         world.join(name, Role::Worker, capacity(8)).expect("a token that is valid");
     }
     let mut spec = spec("web", REPLICAS, "v1");
-    (spec.update, spec.rollback) = (update_config.clone(), update_config.clone());
+    spec.update = update_config.clone();
+    spec.rollback = update_config.clone();
     if spec.rollback.failure_action == FailureAction::Rollback {
         spec.rollback.failure_action = FailureAction::Pause;
     }
@@ -155,7 +156,8 @@ fn a_rollback_that_keeps_tasks_ends_though_one_slot_finds_no_node() {
     let of_new = |task: &Arc<Task>| task.node.filter(|_| task.spec.containers[0].image == "slow");
     let node = world.state.tasks().find_map(of_new).expect("the first slot is being replaced").to_string();
     let open = |availability| {
-        let (node, availability) = (node.clone(), Some(availability));
+        let node = node.clone();
+        let availability = Some(availability);
         Request::UpdateNode(NodeUpdate { node, availability, ..NodeUpdate::default() })
     };
     let former = |slots: &[u32]| -> Vec<(Slot, String)> {
@@ -176,7 +178,8 @@ fn a_rollback_that_keeps_tasks_ends_though_one_slot_finds_no_node() {
 fn limit(world: &mut World, memory_bytes: u64, reserved: u64) {
     let mut spec = world.state.service_by_name("web").expect("it exists").spec.clone();
     let resources = &mut Arc::make_mut(&mut spec.task).resources;
-    (resources.limits.memory_bytes, resources.reservations.memory_bytes) = (memory_bytes, reserved);
+    resources.limits.memory_bytes = memory_bytes;
+    resources.reservations.memory_bytes = reserved;
     let service = "web".into();
     world
         .submit(&Request::UpdateService { service, version: None, spec, networks: vec![] })
@@ -227,7 +230,8 @@ fn limits_are_updated_in_place() {
 #[test]
 fn undoing_a_start_first_update_keeps_the_task_that_it_has_not_replaced_yet() {
     let mut spec = spec("web", 1, "v1");
-    (spec.update.order, spec.update.healthy_time) = (UpdateOrder::StartFirst, Duration::from_secs(20));
+    spec.update.order = UpdateOrder::StartFirst;
+    spec.update.healthy_time = Duration::from_secs(20);
     let mut web = crate::canary::Web::create(spec);
     web.run(30);
     let original = web.serving()[0].id;

@@ -45,7 +45,8 @@ fn terms_are_found_in_names_and_prose_but_not_inside_other_words() {
 }
 
 fn private_terms(line: &str) -> impl Iterator<Item = (&'static str, &'static str)> {
-    let (mut words, mut previous) = (" ".to_owned(), ' ');
+    let mut words = " ".to_owned();
+    let mut previous = ' ';
     for c in line.chars().chain([' ']) {
         if c.is_uppercase() && previous.is_lowercase() {
             words.push(' ');

@@ -81,7 +81,8 @@ impl History {
     }
 
     fn event(&mut self) {
-        let (node, volume) = (self.node(), *VOLUMES.choose(&mut self.random).expect("a volume"));
+        let node = self.node();
+        let volume = *VOLUMES.choose(&mut self.random).expect("a volume");
         let service = *["db", "app", "log"].choose(&mut self.random).expect("a service");
         let line = match self.random.random_range(0..100) {
             0..14 => return self.deploy(),

@@ -10,14 +10,16 @@ use std::sync::Arc;
 fn project(services: &str) -> DeclaredSet {
     let declare = |text: &str| {
         let parts = Vec::from_iter(text.split(':'));
-        let (mut spec, mut mount) = (spec(parts[0], 1, "app"), Mount::anonymous(parts[2]));
+        let mut spec = spec(parts[0], 1, "app");
+        let mut mount = Mount::anonymous(parts[2]);
         if let Mount::Volume { source, .. } = &mut mount {
             *source = parts[1].into();
         }
         Arc::make_mut(&mut spec.task).containers[0].mounts.push(mount);
         DeclaredService { spec, fields: ["mounts".to_owned()].into(), networks: Vec::new() }
     };
-    let (services, compose) = (services.split(' ').map(declare).collect(), Some(ComposeProject::default()));
+    let services = services.split(' ').map(declare).collect();
+    let compose = Some(ComposeProject::default());
     DeclaredSet { owner: "shop".into(), services, compose, ..Default::default() }
 }
 

@@ -72,7 +72,9 @@ pub fn problems(world: &World, out: &mut String) {
     let found = Problems::from_unsorted(problems::collect_problems(&world.state, world.now));
     out.push_str(if found.listed.is_empty() { "  nothing\n" } else { "" });
     for problem in &found.listed {
-        let (severity, kind, message) = (problem.severity.word(), problem.kind, &problem.message);
+        let severity = problem.severity.word();
+        let kind = problem.kind;
+        let message = &problem.message;
         let subject = [problem.subject.kind_name(), problem.subject.name()].join(" ");
         let since = problem.since.map_or("".into(), |at| format!(" for {} s", world.now.since(at).as_secs()));
         say!(out, "  {severity} {kind}{since}: {}: {message} [{}]", subject.trim_end(), problem.command);

@@ -207,7 +207,8 @@ mod tests {
             host_ip: None,
             split: None,
         };
-        let (five, four) = (port(&[2, 3, 4, 5, 6]), port(&[6, 5, 3, 2]));
+        let five = port(&[2, 3, 4, 5, 6]);
+        let four = port(&[6, 5, 3, 2]);
         let clients: Vec<IpAddr> = (0..=255u8)
             .flat_map(|last| {
                 [[192, 0, 2, last].into(), [0x2001, 0xdb8, 0, 0, 0, 0, 0, u16::from(last)].into()]

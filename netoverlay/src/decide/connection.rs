@@ -146,7 +146,9 @@ impl<C: Copy + Eq> PeerState<C> {
             Input::Reset => {
                 actions.extend(self.connections().map(Action::Close));
                 self.established.clear();
-                (self.dialing, self.dial_at, self.backoff) = (None, now, BACKOFF_MIN);
+                self.dialing = None;
+                self.dial_at = now;
+                self.backoff = BACKOFF_MIN;
             }
             Input::Paused(pause) => self.liveness.discount_pause(pause, now),
             Input::Tick => self.tick(now, &mut actions),
@@ -209,7 +211,9 @@ impl<C: Copy + Eq> PeerState<C> {
         self.established.push(connection);
         // A peer that does not list this node yet closes each connection at once. The delay keeps that from
         // becoming a busy loop of handshakes.
-        (self.dial_at, self.backoff, self.fault) = (now + BACKOFF_MIN, BACKOFF_MIN, None);
+        self.dial_at = now + BACKOFF_MIN;
+        self.backoff = BACKOFF_MIN;
+        self.fault = None;
         actions.push(Action::Adopt(connection));
     }
 
@@ -234,7 +238,8 @@ impl<C: Copy + Eq> PeerState<C> {
         }
         if let Some((dial, _)) = self.dialing.take_if(|(_, deadline)| *deadline <= now) {
             actions.push(Action::Close(dial));
-            (self.dial_at, self.fault) = (now, Some(Fault::Timeout));
+            self.dial_at = now;
+            self.fault = Some(Fault::Timeout);
         }
         if self.needs_dial() && self.dial_at <= now {
             // This delay applies if the handshake cannot even be started.

@@ -147,7 +147,8 @@ mod tests {
 
     #[test]
     fn a_task_that_left_keeps_its_connections_for_a_moment() {
-        let (mut draining_tasks, now) = (DrainingTasks::default(), Instant::now());
+        let mut draining_tasks = DrainingTasks::default();
+        let now = Instant::now();
         draining_tasks.update(tasks(&[2, 3]), [], &BTreeSet::new(), now);
         assert!(left(&draining_tasks).is_empty());
         draining_tasks.update(tasks(&[3]), [], &BTreeSet::new(), now);
@@ -170,7 +171,8 @@ mod tests {
 
     #[test]
     fn a_task_that_left_is_forgotten_if_it_returns_or_its_node_is_unresponsive_or_its_address_gone() {
-        let (mut draining_tasks, now) = (DrainingTasks::default(), Instant::now());
+        let mut draining_tasks = DrainingTasks::default();
+        let now = Instant::now();
         let suspects = BTreeSet::from([NodeId::new("2")]);
         draining_tasks.update(tasks(&[2, 3]), [], &BTreeSet::new(), now);
         draining_tasks.update(tasks(&[]), [], &suspects, now);
@@ -183,7 +185,8 @@ mod tests {
 
     #[test]
     fn unanswered_connections_move_once_the_packets_in_flight_have_arrived() {
-        let (mut draining_tasks, now) = (DrainingTasks::default(), Instant::now());
+        let mut draining_tasks = DrainingTasks::default();
+        let now = Instant::now();
         let closed =
             |draining_tasks: &DrainingTasks| draining_tasks.closed_backends(net(), VIP).collect::<Vec<_>>();
         let leaving = || [((net(), VIP), task(2))];
@@ -203,7 +206,8 @@ mod tests {
 
     #[test]
     fn unanswered_connections_move_after_a_delay_without_a_barrier() {
-        let (mut draining_tasks, now) = (DrainingTasks::default(), Instant::now());
+        let mut draining_tasks = DrainingTasks::default();
+        let now = Instant::now();
         let closed =
             |draining_tasks: &DrainingTasks| draining_tasks.closed_backends(net(), VIP).collect::<Vec<_>>();
         let leaving = || [((net(), VIP), task(2))];
@@ -217,7 +221,8 @@ mod tests {
 
     #[test]
     fn the_refusal_by_a_killed_task_reaches_its_client() {
-        let (mut draining_tasks, now) = (DrainingTasks::default(), Instant::now());
+        let mut draining_tasks = DrainingTasks::default();
+        let now = Instant::now();
         let closed =
             |draining_tasks: &DrainingTasks| draining_tasks.closed_backends(net(), VIP).collect::<Vec<_>>();
         let key = ((net(), VIP), task(2));

@@ -125,7 +125,8 @@ mod tests {
 
     #[test]
     fn an_exited_task_gets_no_connections_until_the_managers_confirm() {
-        let (now, report) = (Instant::now(), table(&[FIRST, SECOND]));
+        let now = Instant::now();
+        let report = table(&[FIRST, SECOND]);
         let mut ended = ExitedTasks::default();
         assert!(ended.record_exit(&report, &NodeId::new("a"), (net(), FIRST), now));
         assert!(!ended.record_exit(&report, &NodeId::new("a"), (net(), FIRST), now), "said once");
@@ -142,7 +143,8 @@ mod tests {
 
     #[test]
     fn the_managers_table_takes_precedence() {
-        let (now, report) = (Instant::now(), table(&[FIRST]));
+        let now = Instant::now();
+        let report = table(&[FIRST]);
         let mut ended = ExitedTasks::default();
         ended.record_exit(&report, &NodeId::new("a"), (net(), FIRST), now);
         assert_eq!(ended.next_deadline(), Some(now + CONFIRMATION_TIMEOUT));

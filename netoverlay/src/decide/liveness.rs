@@ -172,7 +172,8 @@ mod tests {
         let start = Instant::now();
         let mut peer = Liveness::new(start);
         peer.record_packet(start, true);
-        let (mut pinged_at, mut now) = (0, start);
+        let mut pinged_at = 0;
+        let mut now = start;
         while peer.check(now).is_none() {
             assert_eq!(peer.record_packet(now, false), None);
             pinged_at += u32::from(peer.should_ping(now));

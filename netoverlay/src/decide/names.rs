@@ -125,7 +125,8 @@ impl NameTable {
             })
             .collect();
         let mut owners: HashMap<&str, Owner> = HashMap::new();
-        let (served, hostnames) = (named::served_names(table), srv::hostnames(table));
+        let served = named::served_names(table);
+        let hostnames = srv::hostnames(table);
         for service in &table.services {
             let Some(net) = nets.get_mut(&service.network) else { continue };
             let stack = Some(&*service.stack).filter(|stack| !stack.is_empty()).map(Arc::from);

@@ -43,8 +43,8 @@ impl PathHealth {
         let (started, first) = self.window_start;
         if now.saturating_duration_since(started) >= WINDOW {
             // Saturate, because the counters reset when the peer reconnects.
-            let (sent, lost) =
-                (sample.sent.saturating_sub(first.sent), sample.lost.saturating_sub(first.lost));
+            let sent = sample.sent.saturating_sub(first.sent);
+            let lost = sample.lost.saturating_sub(first.lost);
             let is_bad = lost >= LOST_PACKETS_MIN && lost * 100 >= sent * LOSS_PERCENT_MIN;
             self.bad_windows = if is_bad { self.bad_windows.saturating_add(1) } else { 0 };
             self.window_start = (now, sample);

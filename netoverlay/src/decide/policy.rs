@@ -65,7 +65,8 @@ impl Policy {
         let mut listed: BTreeMap<&str, bool> = BTreeMap::new();
         // Maps each task in a service subset to its key in `rules`; `None` if the task accepts all clients.
         let mut subset_keys: BTreeMap<Ipv4Addr, Option<Arc<str>>> = BTreeMap::new();
-        let (mut vips, mut open_vips) = (BTreeSet::new(), BTreeSet::new());
+        let mut vips = BTreeSet::new();
+        let mut open_vips = BTreeSet::new();
         let mut has_shared_vip = false;
         for service in services() {
             let own = allowed_clients(&service.access, network);
@@ -286,7 +287,8 @@ mod tests {
             (10, 50, TCP, 80, true, false),
             (10, 99, TCP, 80, true, false),
         ];
-        let (open, isolated) = (policy(false), policy(true));
+        let open = policy(false);
+        let isolated = policy(true);
         for (from, to, protocol, port, on_open, on_isolated) in table {
             let connection = NewConnection { source: ip(from), destination: ip(to), protocol, port };
             assert_eq!(open.allows(connection), on_open, "{connection:?}");
@@ -341,7 +343,8 @@ mod tests {
     fn without_rules_there_is_nothing_to_enforce() {
         assert!(!policy(false).is_empty() && !policy(true).is_empty());
         assert!(Policy::default().is_empty());
-        let (policy, anybody) = (Policy::default(), ip(7));
+        let policy = Policy::default();
+        let anybody = ip(7);
         assert!(policy.allows(NewConnection { source: anybody, destination: anybody, protocol: 1, port: 0 }));
     }
 }

@@ -13,7 +13,8 @@ const TCP6: u8 = 0x21;
 /// The header of a TCP connection from `source` to `destination`.
 pub fn encode_header(source: SocketAddr, destination: SocketAddr) -> Vec<u8> {
     let mut bytes = SIGNATURE.to_vec();
-    let (source_ip, destination_ip) = (source.ip().to_canonical(), destination.ip().to_canonical());
+    let source_ip = source.ip().to_canonical();
+    let destination_ip = destination.ip().to_canonical();
     let (family, addresses) = match (source_ip, destination_ip) {
         (IpAddr::V4(source), IpAddr::V4(destination)) => {
             (TCP4, [source.octets(), destination.octets()].concat())

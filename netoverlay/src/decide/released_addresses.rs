@@ -111,7 +111,8 @@ mod tests {
 
     #[test]
     fn an_address_that_left_the_table_is_kept_for_a_moment() {
-        let (mut former, now) = (ReleasedAddresses::default(), Instant::now());
+        let mut former = ReleasedAddresses::default();
+        let now = Instant::now();
         former.update(&table(&[(2, "a"), (3, "b")], &["a", "b"]), now);
         assert!(lingering(&former).is_empty());
         former.update(&table(&[(3, "b")], &["a", "b"]), now);
@@ -126,7 +127,8 @@ mod tests {
 
     #[test]
     fn an_address_that_is_used_again_and_a_node_that_is_gone_do_not_linger() {
-        let (mut former, now) = (ReleasedAddresses::default(), Instant::now());
+        let mut former = ReleasedAddresses::default();
+        let now = Instant::now();
         former.update(&table(&[(2, "a"), (3, "b")], &["a", "b"]), now);
         former.update(&table(&[], &["a"]), now);
         assert_eq!(lingering(&former), [(2, "a".to_owned())], "b is gone");
@@ -136,7 +138,8 @@ mod tests {
 
     #[test]
     fn all_addresses_of_a_network_that_left_the_table_are_kept() {
-        let (mut former, now) = (ReleasedAddresses::default(), Instant::now());
+        let mut former = ReleasedAddresses::default();
+        let now = Instant::now();
         former.update(&table(&[(2, "a"), (3, "b")], &["a", "b"]), now);
         former.update(&Table { networks: vec![], ..table(&[], &["a", "b"]) }, now);
         assert_eq!(lingering(&former), [(2, "a".to_owned()), (3, "b".to_owned())]);

@@ -42,7 +42,8 @@ impl ReplayWindow {
         }
         if number >= self.next {
             // Clear the skipped bitmap words, which still hold bits from the previous lap of the window.
-            let (first, last) = (self.next.div_ceil(64), number / 64);
+            let first = self.next.div_ceil(64);
+            let last = number / 64;
             let stale = if last < first { 0 } else { (last - first + 1).min(BITMAP_WORDS as u32) };
             for word in 0..stale {
                 self.seen[(last - word) as usize % BITMAP_WORDS] = 0;

@@ -75,7 +75,8 @@ fn try_devices_and_rules(scratch: &Netns) -> Vec<FeatureProbe> {
     };
     let address = IpAddr::V4(Ipv4Addr::LOCALHOST);
     let balance = |pick| Statement::Dnat(Target::OneOf(pick, vec![address], None));
-    let (filter, nat) = ((ChainKind::Filter, Hook::Prerouting), (ChainKind::Nat, Hook::Prerouting));
+    let filter = (ChainKind::Filter, Hook::Prerouting);
+    let nat = (ChainKind::Nat, Hook::Prerouting);
     let rules = [
         ("nft_ct", "connection tracking", true, filter, Statement::AnyBitSet(Field::CtState, ct::NEW)),
         (

@@ -125,7 +125,8 @@ impl Firewall {
         });
         let arrivals = holder.map_or_else(|| self.external_interfaces(is_ipv6), |holder| vec![holder]);
         let blocked = arrivals.iter().map(|&(interface, address)| {
-            let (input, destination) = (to_filter_interface(interface), Some(address));
+            let input = to_filter_interface(interface);
+            let destination = Some(address);
             let packet = Packet {
                 is_ipv6,
                 input,

@@ -52,7 +52,9 @@ impl HostWatch {
     ) -> Self {
         let requests = [RuleGroup::Forwarding, RuleGroup::Exceptions].map(|part| {
             let (sender, mut requests) = mpsc::channel(4);
-            let (host, state, stop) = (host.clone(), state.clone(), stop.clone());
+            let host = host.clone();
+            let state = state.clone();
+            let stop = stop.clone();
             tracker.spawn(stop.run_until_cancelled_owned(async move {
                 let mut supervised = Supervised::new("host rules");
                 while supervised.run_catching_panic(maintain(part, &host, &state, &mut requests)).await {}
@@ -86,7 +88,8 @@ async fn maintain(
         tracing::debug!(error = format_error_chain(error), "polling the host's firewall for changes");
     });
     let mut rules = HostRules::new(host.clone());
-    let (mut reply, mut last_error) = (None::<oneshot::Sender<()>>, None);
+    let mut reply = None::<oneshot::Sender<()>>;
+    let mut last_error = None;
     loop {
         let result = match part {
             RuleGroup::Forwarding => rules.sync_forwarding().await,

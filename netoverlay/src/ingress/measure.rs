@@ -92,7 +92,8 @@ async fn read_result(receiver: &mut Receiver) -> Option<Throughput> {
     while message.len() < RESULT_BYTES {
         message.extend_from_slice(&receiver.receive().await.ok()??);
     }
-    let (bytes, elapsed) = (message.get_u64(), Duration::from_micros(message.get_u64()));
+    let bytes = message.get_u64();
+    let elapsed = Duration::from_micros(message.get_u64());
     Some(Throughput { bytes, elapsed })
 }
 

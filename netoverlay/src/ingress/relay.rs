@@ -41,7 +41,8 @@ thread_local! {
 
 /// Relays both directions until both have ended, or one fails.
 pub(super) async fn relay(one: &mut TcpStream, other: &mut TcpStream) -> io::Result<()> {
-    let ((from_one, to_one), (from_other, to_other)) = (one.split(), other.split());
+    let (from_one, to_one) = one.split();
+    let (from_other, to_other) = other.split();
     let has_failed = AtomicBool::new(false);
     tokio::try_join!(forward(from_one, to_other, &has_failed), forward(from_other, to_one, &has_failed))
         .map(drop)
@@ -164,7 +165,8 @@ mod tests {
             let near = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
             (near, listener.accept().await.unwrap().0)
         };
-        let ((client, mut one), (mut other, server)) = (pair().await, pair().await);
+        let (client, mut one) = pair().await;
+        let (mut other, server) = pair().await;
         (client, server, tokio::spawn(async move { relay(&mut one, &mut other).await }))
     }
 
@@ -220,7 +222,8 @@ mod tests {
     #[tokio::test]
     async fn urgent_data_does_not_stall_a_bulk_transfer() {
         let (mut client, mut server, _relay) = connect().await;
-        let (data, mut received) = (vec![1; 8 << 20], vec![0; 8 << 20]);
+        let data = vec![1; 8 << 20];
+        let mut received = vec![0; 8 << 20];
         tokio::try_join!(client.write_all(&data), server.read_exact(&mut received)).unwrap();
         socket2::SockRef::from(&client).send_out_of_band(b"!").unwrap();
         client.write_all(b"x").await.unwrap();
@@ -230,7 +233,8 @@ mod tests {
     #[tokio::test]
     async fn a_reset_during_a_bulk_transfer_is_an_error() {
         let (mut client, mut server, relay) = connect().await;
-        let (data, mut received) = (vec![1; 8 << 20], vec![0; 8 << 20]);
+        let data = vec![1; 8 << 20];
+        let mut received = vec![0; 8 << 20];
         tokio::try_join!(client.write_all(&data), server.read_exact(&mut received)).unwrap();
         socket2::SockRef::from(&client).set_linger(Some(Duration::ZERO)).unwrap();
         drop(client);

@@ -218,7 +218,8 @@ impl Ingress {
         let Stream { receiver, round_trip, .. } = match upstream {
             Upstream::Remote(stream) => stream,
             Upstream::Local(task) => {
-                let (mut task_byte, mut client_byte) = ([0], [0]);
+                let mut task_byte = [0];
+                let mut client_byte = [0];
                 return tokio::select! {
                     biased;
                     received = task.peek(&mut task_byte) => if received.is_ok() { FirstEvent::Data } else { FirstEvent::Reset },
@@ -309,8 +310,8 @@ impl Ingress {
             order.into_iter().filter(|backend| !excluded.contains(backend)).collect()
         };
         let mut waiting = order();
-        let (deadline, reconnect_deadline) =
-            (Instant::now() + CONNECT_TIMEOUT, Instant::now() + RECONNECT_TIMEOUT);
+        let deadline = Instant::now() + CONNECT_TIMEOUT;
+        let reconnect_deadline = Instant::now() + RECONNECT_TIMEOUT;
         let mut attempts = FuturesUnordered::new();
         let mut next_at = Instant::now();
         let mut errors: Vec<FailedAttempt> = Vec::new();
@@ -367,7 +368,8 @@ impl Ingress {
             let task = self.connector.connect(port.network, addresses.from, target).await;
             Upstream::Local(task.map_err(|source| error(&source))?)
         } else {
-            let (network, client) = (port.network, addresses.from);
+            let network = port.network;
+            let client = addresses.from;
             let request = Request { protocol: Protocol::Tcp, network, target, client };
             let stream = self.open_remote_stream(&backend.node, request).await;
             Upstream::Remote(stream.map_err(|source| {

@@ -158,8 +158,11 @@ impl Ingress {
                     tracing::debug!(port = port.port, %from, "datagram dropped: too many flows");
                     continue;
                 };
-                let (ingress, port_socket, stop) = (self.clone(), port_socket.clone(), stop.clone());
-                let (closed_sender, tasks) = (closed_sender.clone(), tasks.subscribe());
+                let ingress = self.clone();
+                let port_socket = port_socket.clone();
+                let stop = stop.clone();
+                let closed_sender = closed_sender.clone();
+                let tasks = tasks.subscribe();
                 self.tracker.spawn(async move {
                     let client = Client { port_socket: &port_socket, address: from, state: &state };
                     tokio::select! {

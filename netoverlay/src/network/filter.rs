@@ -226,7 +226,8 @@ impl<'a> ConntrackRules<'a> {
             );
         (connection.dnat && !is_retained)
             || (self.is_between_tasks(source, destination) && {
-                let (protocol, port) = (connection.original.protocol, connection.original.destination_port);
+                let protocol = connection.original.protocol;
+                let port = connection.original.destination_port;
                 self.policy.must_close(NewConnection { source, destination, protocol, port })
                     || self.policy.rechecks_after_dnat
                         && self.policy.must_close(NewConnection {

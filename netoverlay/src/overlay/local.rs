@@ -53,7 +53,8 @@ impl Overlay {
 
 impl Drop for DetachGuard {
     fn drop(&mut self) {
-        let (overlay, name) = (self.overlay.clone(), std::mem::take(&mut self.name));
+        let overlay = self.overlay.clone();
+        let name = std::mem::take(&mut self.name);
         self.runtime.spawn(async move {
             match overlay.detach(&name).await {
                 Ok(()) | Err(Error::Stopped) => {}

@@ -139,7 +139,8 @@ impl ProblemMonitor {
 
     fn path_problems(&mut self, observation: &Observation, now: Instant) -> Vec<Problem> {
         let mtu = observation.table.networks.iter().map(|network| network.mtu).max().unwrap_or(0);
-        let (mut before, mut problems) = (std::mem::take(&mut self.paths), Vec::new());
+        let mut before = std::mem::take(&mut self.paths);
+        let mut problems = Vec::new();
         for peer in observation.peers.iter().filter(|peer| peer.connected && !peer.suspect) {
             let is_mtu_too_small = peer.packet_max.is_some_and(|max| max < mtu);
             let sample = Sample { sent: peer.packets_sent, lost: peer.packets_lost, is_mtu_too_small };
@@ -167,7 +168,8 @@ impl ProblemMonitor {
 }
 
 fn unreachable_peer(peer: &PeerStatus, listen: SocketAddr, firewall: &Firewall) -> Problem {
-    let (address, port) = (peer.underlay, listen.port());
+    let address = peer.underlay;
+    let port = listen.port();
     let local = Some(listen.ip()).filter(|ip| !ip.is_unspecified());
     let is_dual_stack = listen.is_ipv6() && local.is_none();
     let (cause, fix) = if !is_dual_stack && listen.is_ipv4() != address.is_ipv4() {
@@ -195,7 +197,9 @@ fn unreachable_peer(peer: &PeerStatus, listen: SocketAddr, firewall: &Firewall) 
 
 fn port_problems(observation: &Observation, verdicts: &mut PortVerdicts) -> impl Iterator<Item = Problem> {
     observation.table.ports.iter().filter_map(|published| {
-        let (protocol, port, service) = (published.protocol, published.port, published.service.to_string());
+        let protocol = published.protocol;
+        let port = published.port;
+        let service = published.service.to_string();
         Some(match observation.ports.get(&(protocol, port))? {
             PortState::Failed(message) => Problem {
                 message: message.clone(),

@@ -281,7 +281,9 @@ impl Reconciler {
     fn notify_peers(&self, addresses: &[(NetworkId, Ipv4Addr)]) {
         for node in self.desired.nodes.iter().filter(|node| node.id != self.node) {
             for (network, address) in addresses {
-                let (mesh, stop, id) = (self.mesh.clone(), self.stop.clone(), node.id.clone());
+                let mesh = self.mesh.clone();
+                let stop = self.stop.clone();
+                let id = node.id.clone();
                 let notice = ingress::exit_notice(*network, *address);
                 self.tracker.spawn(async move {
                     let delivery = async {
@@ -482,7 +484,9 @@ impl Reconciler {
             by_node.entry(node).or_default().push(entry);
         }
         for (node, addresses) in by_node {
-            let (mesh, stop, arrived) = (self.mesh.clone(), self.stop.clone(), self.flushed.clone());
+            let mesh = self.mesh.clone();
+            let stop = self.stop.clone();
+            let arrived = self.flushed.clone();
             let is_local_node = node == self.node;
             self.tracker.spawn(async move {
                 let settled = async {
@@ -541,7 +545,8 @@ fn backends(view: &View, address_nodes: &AddressNodes<'_>, node: &NodeId, networ
                 tasks.iter().copied().filter(|task| name.is_none_or(|it| service.is_member(it, *task))),
             )
         };
-        let (serving, leaving) = (members(&service.backends), members(&service.draining));
+        let serving = members(&service.backends);
+        let leaving = members(&service.draining);
         let backends = set(balance::usable_backends(&serving, &view.suspects, node_of));
         let draining = set(balance::responsive_backends(&leaving, &view.suspects, node_of));
         let all_backends = set([serving, leaving].concat());

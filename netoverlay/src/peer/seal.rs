@@ -114,7 +114,8 @@ pub struct Key {
 impl Key {
     /// Creates a key from key material.
     pub fn new(material: &[u8; KEY_MATERIAL_LEN]) -> Self {
-        let (mut key, mut iv) = ([0; KEY_LEN], [0; KEY_LEN]);
+        let mut key = [0; KEY_LEN];
+        let mut iv = [0; KEY_LEN];
         key.copy_from_slice(&material[..KEY_LEN]);
         iv.copy_from_slice(&material[KEY_LEN..]);
         Self { key, iv }
@@ -208,7 +209,8 @@ impl PacketKeys {
         });
         // If the last key was never used, the counter keeps growing, so that offers back off.
         self.offer_count = if unused { self.offer_count.saturating_add(1) } else { 1 };
-        (self.offered_at, self.needs_offer) = (Some(now), false);
+        self.offered_at = Some(now);
+        self.needs_offer = false;
         dropped
     }
 
@@ -334,7 +336,8 @@ impl PacketKeys {
         if used > 0 || self.offer_count >= OFFER_ATTEMPTS_MAX {
             return Some(DueOffer::NewKey);
         }
-        (self.offered_at, self.offer_count) = (Some(now), self.offer_count.saturating_add(1));
+        self.offered_at = Some(now);
+        self.offer_count = self.offer_count.saturating_add(1);
         Some(DueOffer::Resend(newest.offer))
     }
 
@@ -390,7 +393,8 @@ mod tests {
 
     /// Both ends of one direction, with one key.
     fn pair(now: Instant) -> (PacketKeys, PacketKeys) {
-        let (mut from, mut to) = (PacketKeys::default(), PacketKeys::default());
+        let mut from = PacketKeys::default();
+        let mut to = PacketKeys::default();
         assert_eq!(to.add(key(1), offer(7), now), None);
         from.take(&offer(7), now, || Some(key(1)));
         (from, to)
@@ -414,7 +418,8 @@ mod tests {
     fn a_sealed_packet_opens_once_and_only_unchanged() {
         let now = Instant::now();
         let (mut from, mut to) = pair(now);
-        let (first, second) = (sealed(&mut from, b"one"), sealed(&mut from, b"two"));
+        let first = sealed(&mut from, b"one");
+        let second = sealed(&mut from, b"two");
         for at in 0..second.len() {
             let mut altered = second.clone();
             altered[at] ^= 1;
@@ -479,7 +484,8 @@ mod tests {
         assert_eq!(to.due_offer(now), None, "before the first");
         to.add(key(1), offer(7), now);
         assert_eq!(to.due_offer(now + KEY_LIFETIME), None, "nobody sends anything");
-        let (mut repeated, mut others) = (0, 0);
+        let mut repeated = 0;
+        let mut others = 0;
         for ms in 0..60_000 {
             let now = now + Duration::from_millis(ms);
             to.record_quic_datagram();
@@ -504,7 +510,8 @@ mod tests {
     fn a_used_key_is_rotated_and_lingers() {
         let now = Instant::now();
         let (mut from, mut to) = pair(now);
-        let (early, late) = (sealed(&mut from, b"early"), sealed(&mut from, b"late"));
+        let early = sealed(&mut from, b"early");
+        let late = sealed(&mut from, b"late");
         open(&mut to, &early, now).unwrap();
         assert_eq!(to.due_offer(now + OFFER_RETRY_DELAY), None);
         assert_eq!(to.due_offer(now + RENEW_AFTER), Some(DueOffer::NewKey), "in time");

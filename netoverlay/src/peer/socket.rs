@@ -147,7 +147,8 @@ impl Udp {
             IpAddr::V4(ip) if self.is_ipv6 => IpAddr::V6(ip.to_ipv6_mapped()),
             ip => ip,
         };
-        let (mut remote, local) = (to.remote, to.local.map(mapped));
+        let mut remote = to.remote;
+        let local = to.local.map(mapped);
         remote.set_ip(mapped(remote.ip()));
         let to = socket2::SockAddr::from(remote);
         let mut iov = libc::iovec { iov_base: bytes.as_ptr().cast_mut().cast(), iov_len: bytes.len() };
@@ -208,7 +209,8 @@ impl Udp {
         // SAFETY: every pointer in `message` lives until the call returns and its length is the buffer's.
         let length = unsafe { libc::recvmsg(self.socket.as_raw_fd(), &raw mut message, 0) };
         let length = usize::try_from(length).map_err(|_| io::Error::last_os_error())?;
-        let (mut segment, mut local) = (length, None);
+        let mut segment = length;
+        let mut local = None;
         // SAFETY: the kernel has filled in `msg_controllen` bytes of well-formed headers, which these macros
         // walk.
         unsafe {
@@ -324,7 +326,8 @@ mod tests {
     #[test]
     fn segments_arrive_whole_and_in_order() {
         let here: SocketAddr = "127.0.0.1:0".parse().unwrap();
-        let (a, b) = (Udp::bind(here).unwrap(), Udp::bind(here).unwrap());
+        let a = Udp::bind(here).unwrap();
+        let b = Udp::bind(here).unwrap();
         let sent: Vec<u8> = (0..10_500u32).map(|at| (at % 251) as u8).collect();
         a.send(Path { remote: b.local_addr().unwrap(), local: None }, &sent, 1000);
         let mut got = vec![];

@@ -84,7 +84,8 @@ mod tests {
 
     #[test]
     fn packets_of_containers_fit_the_nodes_links() {
-        let (v4, v6) = (Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into());
+        let v4 = Ipv4Addr::LOCALHOST.into();
+        let v6 = Ipv6Addr::LOCALHOST.into();
         for (mtu, address, packet) in [
             (1500, v4, 1430),
             (1500, v6, 1410),

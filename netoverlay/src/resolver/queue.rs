@@ -55,7 +55,8 @@ mod tests {
     #[tokio::test]
     async fn a_query_waits_until_another_one_is_answered() {
         let queue = Queue::new(1, 1);
-        let (first, second) = (queue.try_enqueue().unwrap(), queue.try_enqueue().unwrap());
+        let first = queue.try_enqueue().unwrap();
+        let second = queue.try_enqueue().unwrap();
         assert!(queue.try_enqueue().is_none(), "there is no third place");
         let first_permit = first.acquire_permit().await.unwrap();
         let mut waiting = std::pin::pin!(second.acquire_permit());

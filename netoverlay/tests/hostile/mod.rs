@@ -116,7 +116,8 @@ fn material(bytes: &[u8], number: u32) -> [u8; KEY_MATERIAL_LEN] {
 /// always have been sealed by the sender, and is accepted only once.
 pub fn sealed(bytes: &[u8]) {
     let now = Instant::now();
-    let (mut from, mut to) = (PacketKeys::default(), PacketKeys::default());
+    let mut from = PacketKeys::default();
+    let mut to = PacketKeys::default();
     let mut index = 0u32;
     let mut sent: Vec<(Vec<u8>, Vec<u8>, bool)> = Vec::new();
     let mut steps = bytes;

@@ -65,7 +65,8 @@ const C: Slot = 1;
 
 #[test]
 fn the_last_packets_of_a_task_are_routed_after_it_left_the_table() {
-    let (a, now) = (NodeId::new("a"), Instant::now());
+    let a = NodeId::new("a");
+    let now = Instant::now();
     let whole = table();
     // The table of node a no longer lists network 1, where its own task was the last.
     let mut after = whole.clone();

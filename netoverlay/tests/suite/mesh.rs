@@ -144,7 +144,8 @@ async fn wait_for(member: &mut Member, wanted: Event) -> Instant {
 #[tokio::test]
 async fn packets_sent_before_there_is_a_connection_arrive() {
     let ca = TestCa::new();
-    let (a, b) = (start(&ca, "a"), start(&ca, "b"));
+    let a = start(&ca, "a");
+    let b = start(&ca, "b");
     let at_b = device(&b.mesh);
     // A mesh executes commands in order: `b` knows `a` before `a` dials, and `a` has routes for the packet.
     let table = table(&[("a", a.mesh.listen()), ("b", b.mesh.listen())]);
@@ -163,7 +164,8 @@ async fn packets_sent_before_there_is_a_connection_arrive() {
 #[tokio::test]
 async fn a_packet_too_large_for_the_path_is_answered_with_the_size_that_fits() {
     let ca = TestCa::new();
-    let (mut a, b) = (start(&ca, "a"), start(&ca, "b"));
+    let mut a = start(&ca, "a");
+    let b = start(&ca, "b");
     let at_a = device(&a.mesh);
     introduce(&[&a, &b]);
     wait_for(&mut a, Event::Connected(b.id.clone())).await;
@@ -189,7 +191,8 @@ async fn packets_are_as_large_as_the_smaller_of_two_links_allows() {
     for (mtus, fits) in [([9000, 9000], 8930), ([9000, 1500], 1430), ([1460, 9000], 1390)] {
         let [a, b] =
             [("a", mtus[0]), ("b", mtus[1])].map(|(name, mtu)| start_on(&ca, name, name, loopback(), mtu));
-        let (at_a, at_b) = (device(&a.mesh), device(&b.mesh));
+        let at_a = device(&a.mesh);
+        let at_b = device(&b.mesh);
         introduce(&[&a, &b]);
         for mesh in [&a.mesh, &b.mesh] {
             eventually("the path is known", async || mesh.status().await[0].packet_max == Some(fits)).await;
@@ -205,8 +208,11 @@ async fn packets_are_as_large_as_the_smaller_of_two_links_allows() {
 #[tokio::test]
 async fn packets_with_wrong_addresses_are_dropped_and_counted() {
     let ca = TestCa::new();
-    let (a, b, c) = (start(&ca, "a"), start(&ca, "b"), start(&ca, "c"));
-    let (at_a, at_b) = (device(&a.mesh), device(&b.mesh));
+    let a = start(&ca, "a");
+    let b = start(&ca, "b");
+    let c = start(&ca, "c");
+    let at_a = device(&a.mesh);
+    let at_b = device(&b.mesh);
     introduce(&[&a, &b, &c]);
     // This node does not send packets from addresses that are not its own.
     rustix::io::write(&at_a, &packet([10, 50, 0, 12], [10, 50, 0, 11], b"not mine")).unwrap();
@@ -227,11 +233,13 @@ async fn packets_with_wrong_addresses_are_dropped_and_counted() {
     eventually("the spoofed packet is dropped", async || b.mesh.counters().dropped(DropReason::Spoofed) == 1)
         .await;
     // Nor are packets accepted that use the address of one of its tasks on another network.
-    let (other, elsewhere) = (NetworkId::new(7).unwrap(), [10, 60, 0, 10]);
+    let other = NetworkId::new(7).unwrap();
+    let elsewhere = [10, 60, 0, 10];
     let mut both = table(&[("a", a.mesh.listen()), ("b", b.mesh.listen()), ("c", c.mesh.listen())]);
     both.networks.push(Network::new(other, [10, 60, 0, 0], 24));
     let on = |network| Endpoint { network, address: elsewhere.into(), ..both.endpoints[0].clone() };
-    let (lies, true_one) = (on(net()), on(other));
+    let lies = on(net());
+    let true_one = on(other);
     lie.endpoints.push(lies);
     both.endpoints.push(true_one);
     b.mesh.set_routes(Routes::new(&both, &b.id));
@@ -244,8 +252,10 @@ async fn packets_with_wrong_addresses_are_dropped_and_counted() {
 
 #[tokio::test]
 async fn a_foreign_certificate_is_rejected() {
-    let (ours, theirs) = (TestCa::new(), TestCa::new());
-    let (mut b, mallory) = (start(&ours, "b"), start(&theirs, "a"));
+    let ours = TestCa::new();
+    let theirs = TestCa::new();
+    let mut b = start(&ours, "b");
+    let mallory = start(&theirs, "a");
     introduce(&[&b, &mallory]);
     let rejected = async {
         loop {
@@ -281,7 +291,8 @@ async fn a_node_that_is_not_the_one_expected_is_rejected() {
 #[tokio::test]
 async fn a_node_removed_from_the_table_is_disconnected() {
     let ca = TestCa::new();
-    let (mut a, b) = (start(&ca, "a"), start(&ca, "b"));
+    let mut a = start(&ca, "a");
+    let b = start(&ca, "b");
     introduce(&[&a, &b]);
     wait_for(&mut a, Event::Connected(b.id.clone())).await;
     b.mesh.set_routes(Routes::new(&table(&[("b", b.mesh.listen())]), &b.id));
@@ -296,7 +307,8 @@ async fn a_node_removed_from_the_table_is_disconnected() {
 #[tokio::test]
 async fn streams_carry_bytes_both_ways_to_their_end() {
     let ca = TestCa::new();
-    let (mut a, mut b) = (start(&ca, "a"), start(&ca, "b"));
+    let mut a = start(&ca, "a");
+    let mut b = start(&ca, "b");
     assert_eq!(a.mesh.open(b.id.clone()).await.unwrap_err(), OpenError::NotConnected);
     introduce(&[&a, &b]);
     // The node with the higher id opens streams as well, though it never dials.
@@ -329,7 +341,8 @@ async fn streams_carry_bytes_both_ways_to_their_end() {
 #[tokio::test]
 async fn a_stream_dropped_early_is_reset() {
     let ca = TestCa::new();
-    let (mut a, mut b) = (start(&ca, "a"), start(&ca, "b"));
+    let mut a = start(&ca, "a");
+    let mut b = start(&ca, "b");
     introduce(&[&a, &b]);
     wait_for(&mut a, Event::Connected(b.id.clone())).await;
     wait_for(&mut b, Event::Connected(a.id.clone())).await;
@@ -349,7 +362,8 @@ async fn a_stream_dropped_early_is_reset() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_burst_of_streams_waits_to_be_accepted() {
     let ca = TestCa::new();
-    let (mut a, mut b) = (start(&ca, "a"), start(&ca, "b"));
+    let mut a = start(&ca, "a");
+    let mut b = start(&ca, "b");
     introduce(&[&a, &b]);
     wait_for(&mut a, Event::Connected(b.id.clone())).await;
     wait_for(&mut b, Event::Connected(a.id.clone())).await;
@@ -378,10 +392,13 @@ struct Wire {
 
 impl Wire {
     fn new(far: SocketAddr) -> Self {
-        let (front, back) = (UdpSocket::bind(loopback()).unwrap(), UdpSocket::bind(loopback()).unwrap());
+        let front = UdpSocket::bind(loopback()).unwrap();
+        let back = UdpSocket::bind(loopback()).unwrap();
         let address = front.local_addr().unwrap();
-        let (cut, stop) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicBool::new(false)));
-        let (is_cut, stopped) = (cut.clone(), stop.clone());
+        let cut = Arc::new(AtomicBool::new(false));
+        let stop = Arc::new(AtomicBool::new(false));
+        let is_cut = cut.clone();
+        let stopped = stop.clone();
         let carries = Arc::new(AtomicUsize::new(usize::MAX));
         let limit = carries.clone();
         let sealed = Arc::new(Mutex::new(Vec::new()));
@@ -436,9 +453,11 @@ impl Drop for Wire {
 #[tokio::test]
 async fn an_unresponsive_peer_is_detected_within_a_second_and_recovers_on_its_first_packet() {
     let ca = TestCa::new();
-    let (mut a, mut b) = (start(&ca, "a"), start(&ca, "b"));
+    let mut a = start(&ca, "a");
+    let mut b = start(&ca, "b");
     let wire = Wire::new(b.mesh.listen());
-    let (at_a, at_b) = (device(&a.mesh), device(&b.mesh));
+    let at_a = device(&a.mesh);
+    let at_b = device(&b.mesh);
     let nodes = table(&[("a", a.mesh.listen()), ("b", wire.address)]);
     a.mesh.set_routes(Routes::new(&nodes, &a.id));
     b.mesh.set_routes(Routes::new(&nodes, &b.id));
@@ -470,7 +489,8 @@ async fn an_unresponsive_peer_is_detected_within_a_second_and_recovers_on_its_fi
 #[tokio::test]
 async fn a_reduced_path_mtu_is_detected_by_probing() {
     let ca = TestCa::new();
-    let (mut a, b) = (start(&ca, "a"), start(&ca, "b"));
+    let mut a = start(&ca, "a");
+    let b = start(&ca, "b");
     let wire = Wire::new(b.mesh.listen());
     let nodes = table(&[("a", a.mesh.listen()), ("b", wire.address)]);
     a.mesh.set_routes(Routes::new(&nodes, &a.id));
@@ -492,7 +512,8 @@ async fn a_reduced_path_mtu_is_detected_by_probing() {
 
 /// Two nodes with devices and a path between them. Sends packets from a to b until one is sealed outside of QUIC.
 async fn sealed_pair(ca: &TestCa) -> ([Member; 2], Wire, [OwnedFd; 2]) {
-    let (mut a, b) = (start(ca, "a"), start(ca, "b"));
+    let mut a = start(ca, "a");
+    let b = start(ca, "b");
     let wire = Wire::new(b.mesh.listen());
     let devices = [device(&a.mesh), device(&b.mesh)];
     let nodes = table(&[("a", a.mesh.listen()), ("b", wire.address)]);
@@ -583,7 +604,8 @@ async fn a_reduced_path_mtu_is_detected_while_packets_are_sealed() {
 async fn a_restarted_node_is_found_again() {
     for (first, second) in [("a", "b"), ("b", "a")] {
         let ca = TestCa::new();
-        let (stays, goes) = (start(&ca, first), start(&ca, second));
+        let stays = start(&ca, first);
+        let goes = start(&ca, second);
         let address = goes.mesh.listen();
         introduce(&[&stays, &goes]);
         let at_first = device(&stays.mesh);

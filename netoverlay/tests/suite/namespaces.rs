@@ -92,8 +92,10 @@ fn a_namespace_is_pinned_opened_and_removed() {
 #[tokio::test]
 async fn links_addresses_and_routes_are_created_once() {
     let Some(pins) = Pins::new() else { return };
-    let (a, b) = (pins.netns("a"), pins.netns("b"));
-    let (here, there) = (Links::open(&a).unwrap(), Links::open(&b).unwrap());
+    let a = pins.netns("a");
+    let b = pins.netns("b");
+    let here = Links::open(&a).unwrap();
+    let there = Links::open(&b).unwrap();
 
     assert!(here.ensure_veth("left", 1400, "right", &there).await.unwrap());
     assert!(!here.ensure_veth("left", 1300, "right", &there).await.unwrap());
@@ -284,7 +286,8 @@ fn ping(netns: &Netns, to: Ipv4Addr) -> io::Result<()> {
 async fn two_containers_reach_each_other() {
     let Some(pins) = Pins::new() else { return };
     let (network, _tun) = pins.network("net").await;
-    let (a, b) = (pins.container(&network, 2).await, pins.container(&network, 3).await);
+    let a = pins.container(&network, 2).await;
+    let b = pins.container(&network, 3).await;
     let _server = Server::start(b.netns(), "b");
     ping(a.netns(), v4(3)).unwrap();
     ping(a.netns(), v4(1)).unwrap();
@@ -302,7 +305,8 @@ async fn two_containers_reach_each_other() {
 async fn a_container_cannot_use_the_address_of_another() {
     let Some(pins) = Pins::new() else { return };
     let (network, _tun) = pins.network("net").await;
-    let (a, b) = (pins.container(&network, 2).await, pins.container(&network, 3).await);
+    let a = pins.container(&network, 2).await;
+    let b = pins.container(&network, 3).await;
     a.links().ensure_address("eth0", IpAddr::V4(v4(77)), 32).await.unwrap();
     let receiver = b.netns().run(|| UdpSocket::bind(("0.0.0.0", PORT))).unwrap().unwrap();
     receiver.set_read_timeout(Some(TIMEOUT)).unwrap();
@@ -322,7 +326,8 @@ async fn a_container_cannot_use_the_address_of_another() {
 async fn a_container_may_change_its_address() {
     let Some(pins) = Pins::new() else { return };
     let (network, _tun) = pins.network("net").await;
-    let (a, b) = (pins.container(&network, 2).await, pins.container(&network, 3).await);
+    let a = pins.container(&network, 2).await;
+    let b = pins.container(&network, 3).await;
     network.attach(&a, &attachment("eth0", 4)).await.unwrap();
     assert_eq!(network.attached_addresses().await.unwrap(), BTreeSet::from([v4(3), v4(4)]));
     ping(b.netns(), v4(4)).unwrap();
@@ -344,7 +349,8 @@ async fn a_container_in_two_networks_has_one_default_route() {
     let Some(pins) = Pins::new() else { return };
     let (first, _tun) = pins.network("net1").await;
     let mut spec = pins.spec("net2");
-    (spec.subnet, spec.gateway) = (Ipv4Addr::new(10, 60, 0, 0), Ipv4Addr::new(10, 60, 0, 1));
+    spec.subnet = Ipv4Addr::new(10, 60, 0, 0);
+    spec.gateway = Ipv4Addr::new(10, 60, 0, 1);
     let (second, _tun) = Network::open_or_create(spec).await.unwrap();
     let sandbox = pins.container(&first, 2).await;
     let other =
@@ -360,11 +366,9 @@ async fn a_container_in_two_networks_has_one_default_route() {
 async fn a_virtual_ip_spreads_and_keeps_the_clients_address() {
     let Some(pins) = Pins::new() else { return };
     let (network, _tun) = pins.network("net").await;
-    let (client, b, c) = (
-        pins.container(&network, 2).await,
-        pins.container(&network, 3).await,
-        pins.container(&network, 4).await,
-    );
+    let client = pins.container(&network, 2).await;
+    let b = pins.container(&network, 3).await;
+    let c = pins.container(&network, 4).await;
     let _servers = [Server::start(b.netns(), "b"), Server::start(c.netns(), "c")];
     let spread = services(&[vip(100, &[3, 4])]);
     assert!(network.render(&spread).unwrap().changed);
@@ -432,7 +436,8 @@ async fn an_empty_service_refuses_at_once() {
 async fn connections_to_a_removed_backend_are_forgotten() {
     let Some(pins) = Pins::new() else { return };
     let (network, _tun) = pins.network("net").await;
-    let (client, b) = (pins.container(&network, 2).await, pins.container(&network, 3).await);
+    let client = pins.container(&network, 2).await;
+    let b = pins.container(&network, 3).await;
     let listener = b.netns().run(|| TcpListener::bind(("0.0.0.0", PORT))).unwrap().unwrap();
     network.render(&services(&[vip(100, &[3])])).unwrap();
     let connect =
@@ -509,7 +514,8 @@ async fn a_new_connection_from_a_reused_port_is_not_forgotten_for_the_old_one() 
 async fn a_connection_answered_during_the_scan_is_kept() {
     let Some(pins) = Pins::new() else { return };
     let (network, _tun) = pins.network("net").await;
-    let (client, b) = (pins.container(&network, 2).await, pins.container(&network, 3).await);
+    let client = pins.container(&network, 2).await;
+    let b = pins.container(&network, 3).await;
     let server = b.netns().run(|| UdpSocket::bind(("0.0.0.0", PORT))).unwrap().unwrap();
     network.render(&services(&[vip(100, &[3])])).unwrap();
     let client_socket = client.netns().run(|| UdpSocket::bind("0.0.0.0:0")).unwrap().unwrap();
@@ -545,7 +551,8 @@ async fn a_connection_answered_during_the_scan_is_kept() {
 async fn a_pending_connection_moves_to_another_task_when_its_task_leaves() {
     let Some(pins) = Pins::new() else { return };
     let (network, _tun) = pins.network("net").await;
-    let (client, b) = (pins.container(&network, 2).await, pins.container(&network, 3).await);
+    let client = pins.container(&network, 2).await;
+    let b = pins.container(&network, 3).await;
     let _server = Server::start(b.netns(), "b");
     // Packets to .9 get lost.
     network.render(&services(&[vip(100, &[9])])).unwrap();
@@ -648,7 +655,8 @@ async fn a_policy_is_enforced_and_replies_pass() {
     }
     ping(&db, v4(2)).unwrap();
     // Published ports are open to all.
-    let (client, target) = ("203.0.113.9:4000".parse().unwrap(), SocketAddrV4::new(v4(3), PORT));
+    let client = "203.0.113.9:4000".parse().unwrap();
+    let target = SocketAddrV4::new(v4(3), PORT);
     network.connect_from(client, target).await.unwrap();
 
     // Allowed for another protocol only, and then for all protocols.
@@ -681,7 +689,8 @@ async fn a_policy_is_enforced_and_replies_pass() {
 async fn a_policy_takes_effect_on_connections_that_are_open() {
     let Some(pins) = Pins::new() else { return };
     let (network, _tun) = pins.network("net").await;
-    let (web, db) = (pins.container(&network, 2).await, pins.container(&network, 3).await);
+    let web = pins.container(&network, 2).await;
+    let db = pins.container(&network, 3).await;
     let render = |access| {
         network.render(&Backends { policy: policy(false, access), ..services(&[vip(101, &[3])]) }).unwrap()
     };
@@ -729,7 +738,8 @@ async fn a_policy_takes_effect_on_connections_that_are_open() {
 async fn a_hundred_services_are_rendered_quickly() {
     let Some(pins) = Pins::new() else { return };
     let (network, _tun) = pins.network("net").await;
-    let (client, b) = (pins.container(&network, 2).await, pins.container(&network, 3).await);
+    let client = pins.container(&network, 2).await;
+    let b = pins.container(&network, 3).await;
     let _server = Server::start(b.netns(), "b");
     let mut vips: Vec<Vip> = (100..200).map(|last| vip(last, &[3, 3 + (last % 7), 99])).collect();
     vips.push(vip(200, &[3]));
@@ -797,7 +807,8 @@ async fn two_nodes_carry_tcp_between_their_containers() {
     let Some(pins) = Pins::new() else { return };
     let (one, tun_one) = pins.network("net-1").await;
     let (two, tun_two) = pins.network("net-2").await;
-    let (a, b) = (pins.container(&one, 2).await, pins.container(&two, 3).await);
+    let a = pins.container(&one, 2).await;
+    let b = pins.container(&two, 3).await;
     let pump = Pump::start(tun_one, tun_two);
     let _server = Server::start(b.netns(), "b");
     ping(a.netns(), v4(3)).unwrap();
@@ -884,7 +895,8 @@ async fn name_queries_arrive_at_our_sockets() {
 async fn a_restarted_daemon_finds_everything_as_it_was() {
     let Some(pins) = Pins::new() else { return };
     let (network, tun) = pins.network("net").await;
-    let (a, b) = (pins.container(&network, 2).await, pins.container(&network, 3).await);
+    let a = pins.container(&network, 2).await;
+    let b = pins.container(&network, 3).await;
     let _server = Server::start(b.netns(), "b");
     let backends = services(&[vip(100, &[3])]);
     network.render(&backends).unwrap();
@@ -940,11 +952,13 @@ async fn a_removed_network_leaves_nothing() {
 #[tokio::test]
 async fn an_uplink_provides_egress_and_is_removed_cleanly() {
     let Some(pins) = Pins::new() else { return };
-    let (host, world) = (pins.netns("host"), pins.netns("world"));
+    let host = pins.netns("host");
+    let world = pins.netns("world");
     // A new namespace inherits this setting from the machine, where another program may have enabled
     // forwarding.
     host.set_sysctls(&[("net/ipv4/ip_forward", "0")]).unwrap();
-    let (at_host, at_world) = (Links::open(&host).unwrap(), Links::open(&world).unwrap());
+    let at_host = Links::open(&host).unwrap();
+    let at_world = Links::open(&world).unwrap();
     at_host.ensure_veth("nic", 1500, "nic", &at_world).await.unwrap();
     for (links, address) in [(&at_host, "192.0.2.1"), (&at_world, "192.0.2.2")] {
         links.set_up("lo").await.unwrap();
@@ -954,7 +968,8 @@ async fn an_uplink_provides_egress_and_is_removed_cleanly() {
     let _server = Server::start(&world, "world");
     let (one, _tun) = pins.network("net-1").await;
     let (two, _tun) = pins.network("net-2").await;
-    let (a, b) = (pins.container(&one, 2).await, pins.container(&two, 3).await);
+    let a = pins.container(&one, 2).await;
+    let b = pins.container(&two, 3).await;
     let uplink = |id: &str| Uplink { host: host.clone(), id: id.to_owned() };
     for _ in 0..2 {
         uplink("1").ensure(one.links(), 1400).await.unwrap();

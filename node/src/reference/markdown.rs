@@ -48,7 +48,8 @@ fn render_configuration() -> String {
     for (header, keys) in rswarm_base::config::documented_tables() {
         text += &header.map_or("\n## Top-level keys\n".into(), |header| format!("\n## Keys of `{header}`\n"));
         for key in keys {
-            let (description, default) = (escape(key.description), escape(key.default));
+            let description = escape(key.description);
+            let default = escape(key.default);
             text += &format!("\n### `{}`\n\n{description}\n\nDefault: {default}\n", key.name);
         }
     }

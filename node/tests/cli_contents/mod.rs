@@ -83,7 +83,8 @@ fn a_service_gets_files_by_their_names() {
     let task =
         fake.take_service_update().expect("an update request").spec.expect("a spec").task.expect("a task");
     let options = task.containers[0].options.as_ref().expect("container options");
-    let (secret, config) = (&options.secrets[0], &options.configs[0]);
+    let secret = &options.secrets[0];
+    let config = &options.configs[0];
     assert_eq!((secret.name.as_str(), secret.version, secret.mode), ("key", 0, 0o444));
     assert_eq!((config.target.as_str(), config.mode), ("/etc/app.conf", 0o400));
 }

@@ -33,7 +33,9 @@ impl pb::backups_server::Backups for FakeBackups {
         &self,
         request: Request<pb::WatchBackupRequest>,
     ) -> RpcResult<Stream<pb::BackupEvent>> {
-        let (id, destination, total_bytes) = (SNAPSHOT.into(), "node:n2".into(), 2_000_000);
+        let id = SNAPSHOT.into();
+        let destination = "node:n2".into();
+        let total_bytes = 2_000_000;
         let what = match self.watches.fetch_add(1, Ordering::Relaxed) {
             0 => {
                 What::Progress(pb::BackupProgress { step: "uploading".into(), bytes: 1_000_000, total_bytes })

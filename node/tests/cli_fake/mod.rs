@@ -52,7 +52,8 @@ impl Fake {
         let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
         let (ready, is_ready) = std::sync::mpsc::channel();
         let socket = dir.path().join("s");
-        let (path, server_state) = (socket.clone(), shared.clone());
+        let path = socket.clone();
+        let server_state = shared.clone();
         let thread = std::thread::spawn(move || {
             let mut stopped = stopped;
             let mut stop = false;
@@ -259,7 +260,8 @@ impl Control for FakeDaemon {
         &self,
         _: Request<pb::WatchRotationRequest>,
     ) -> RpcResult<Stream<pb::RotationProgress>> {
-        let (rotating, digest) = (true, "d2".to_owned());
+        let rotating = true;
+        let digest = "d2".to_owned();
         let in_progress =
             pb::RotationProgress { rotating, digest, nodes: 5, trusting: 3, ..Default::default() };
         ok_stream(vec![in_progress, pb::RotationProgress::default()])
@@ -546,7 +548,8 @@ impl Local for FakeDaemon {
         &self,
         request: Request<Streaming<pb::LoadImageChunk>>,
     ) -> RpcResult<pb::LoadImageResponse> {
-        let (mut chunks, mut bytes) = (request.into_inner(), 0);
+        let mut chunks = request.into_inner();
+        let mut bytes = 0;
         while let Some(chunk) = chunks.message().await? {
             bytes += chunk.data.len();
         }

@@ -3,7 +3,8 @@
 use super::{Fake, transcript};
 
 fn deploy(text: &str, options: &[&str]) -> String {
-    let (fake, directory) = (Fake::start(), tempfile::tempdir().expect("a directory"));
+    let fake = Fake::start();
+    let directory = tempfile::tempdir().expect("a directory");
     let file = directory.path().join("compose.yaml");
     std::fs::write(&file, text).expect("a file");
     let file = file.to_str().expect("a UTF-8 path");

@@ -25,7 +25,8 @@ fn run(node: &Node<'_>, command: &str) -> CommandOutput {
 fn least_client(path: &str) -> &'static str {
     let least = EXPECTED.lines().find_map(|line| {
         let mut fields = line.split(' ');
-        let (least, service) = (fields.next()?, fields.next()?);
+        let least = fields.next()?;
+        let service = fields.next()?;
         fields.any(|name| path == format!("/rswarm.v1.{service}/{name}")).then_some(least)
     });
     least.unwrap_or_else(|| panic!("add {path} to expected.txt"))
@@ -35,7 +36,8 @@ fn least_client(path: &str) -> &'static str {
 async fn check_all(connection: &Connection, role: &str, namespace: &str) -> String {
     let checks = stream::iter(METHODS).map(|method| async move {
         let path = method.path;
-        let (least, rank) = (least_client(path), |role| ROLES.iter().position(|it| *it == role));
+        let least = least_client(path);
+        let rank = |role| ROLES.iter().position(|it| *it == role);
         let expected = match least {
             "anonymous" | "authenticated" => None,
             "joining" | "node" | "manager" => Some(Code::Unauthenticated),
@@ -86,7 +88,8 @@ fn every_rpc_needs_its_role_on_the_leader_and_on_a_follower() {
 fn a_user_has_the_role_of_each_objects_own_namespace_through_a_follower() {
     let Some(sandbox) = Sandbox::open() else { return };
     let nodes = cluster(&sandbox, 2, 0);
-    let (leader, address) = (&nodes[0], enable_api(&nodes[1]));
+    let leader = &nodes[0];
+    let address = enable_api(&nodes[1]);
     for namespace in ["shop", "blog", "hidden"] {
         run(leader, &format!("namespace create {namespace}")).success();
         let options = format!("--update-monitor 1ms --constraint node.id=={}", leader.node_id());
@@ -104,8 +107,8 @@ fn a_user_has_the_role_of_each_objects_own_namespace_through_a_follower() {
             String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned(),
         )
     };
-    let (login, why) =
-        (format!("auth login {address} --token {}", token.trim()), format!("why {}", leader.node_id()));
+    let login = format!("auth login {address} --token {}", token.trim());
+    let why = format!("why {}", leader.node_id());
     let cases = [
         (login.as_str(), true, "ann"),
         ("service logs shop/web", true, ""),
@@ -159,7 +162,8 @@ fn a_follower_ends_streams_after_a_revocation_and_without_a_quorum() {
 #[test]
 fn the_group_socket_has_its_configured_role() {
     let Some(sandbox) = Sandbox::open() else { return };
-    let (mut node, path) = (sandbox.machine("n1"), sandbox.path("group.sock"));
+    let mut node = sandbox.machine("n1");
+    let path = sandbox.path("group.sock");
     std::fs::write(node.config(), format!("[group-socket]\ngroup = \"1234\"\npath = {path:?}\n"))
         .expect("a file");
     node.start();

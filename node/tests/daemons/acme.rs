@@ -242,7 +242,8 @@ fn a_dns_01_challenge_survives_a_root_rotation_a_restart_and_a_restore() {
     first.start();
 
     let path = |name: &str| sandbox.path(name).to_str().expect("a UTF-8 path").to_owned();
-    let (file, passphrase) = (path("cluster.backup"), path("passphrase"));
+    let file = path("cluster.backup");
+    let passphrase = path("passphrase");
     std::fs::write(&passphrase, "a horse, a battery and a staple\n").expect("a file");
     let key = ["--passphrase-file", passphrase.as_str()];
     first.until("it leads again, and backs up", |node| {

@@ -30,7 +30,8 @@ impl Webhook {
         let head =
             Vec::from_iter(reader.by_ref().lines().map_while(Result::ok).take_while(|line| !line.is_empty()));
         let length = head.iter().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
-        let (path, mut body) = (head.first()?.split(' ').nth(1)?, vec![0; length.unwrap_or(0)]);
+        let path = head.first()?.split(' ').nth(1)?;
+        let mut body = vec![0; length.unwrap_or(0)];
         reader.read_exact(&mut body).ok()?;
         self.0.lock().unwrap().push((path.into(), serde_json::from_slice(&body).unwrap_or_default()));
         let status = if path.starts_with("/broken") { 500 } else { 200 };
@@ -61,7 +62,8 @@ fn run(node: &Node<'_>, command: &str) -> CommandOutput {
 #[test]
 fn an_undelivered_alert_shows_in_status_and_keeps_its_id_after_a_restore() {
     let Some(sandbox) = Sandbox::open() else { return };
-    let (webhook, mut node) = (Webhook::start(&sandbox), sandbox.manager("n1"));
+    let webhook = Webhook::start(&sandbox);
+    let mut node = sandbox.manager("n1");
     run(&node, "service create -d --name web --constraint node.labels.a==b rswarm/demo").success();
     run(&node, "alert add ops --webhook http://127.0.0.1:9099/broken-hunter2").success();
     run(&node, "alert test ops").rejected(1, &["responded with 500"]);
@@ -101,7 +103,8 @@ fn an_undelivered_alert_shows_in_status_and_keeps_its_id_after_a_restore() {
 #[test]
 fn a_manager_reports_quorum_loss_without_a_leader() {
     let Some(sandbox) = Sandbox::open() else { return };
-    let (webhook, mut nodes) = (Webhook::start(&sandbox), cluster(&sandbox, 2, 0));
+    let webhook = Webhook::start(&sandbox);
+    let mut nodes = cluster(&sandbox, 2, 0);
     run(
         &nodes[1],
         "alert add ops --webhook http://127.0.0.1:9099/ops --heartbeat http://127.0.0.1:9099/beat",

@@ -50,7 +50,8 @@ fn requests_through_a_follower_are_recorded_and_outlive_the_leader() {
 #[test]
 fn the_audit_file_catches_up_once_it_is_writable() {
     let Some(sandbox) = Sandbox::open() else { return };
-    let (mut node, file) = (sandbox.manager("n1"), sandbox.path("logs/audit.jsonl"));
+    let mut node = sandbox.manager("n1");
+    let file = sandbox.path("logs/audit.jsonl");
     node.rswarm(&["network", "create", "back"]).success();
     node.stop();
     fs::write(node.config(), format!("audit-file = {file:?}\n")).expect("a file");

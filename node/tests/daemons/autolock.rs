@@ -97,7 +97,8 @@ fn only_the_current_key_opens_a_manager_and_its_backup_restores_locked() {
 fn a_crash_while_the_key_changes_loses_nothing() {
     let Some(sandbox) = Sandbox::open() else { return };
     use rswarm_proto::v1::{ChangeAutolockRequest, change_autolock_request::Action};
-    let (mut node, mut key) = (sandbox.manager("n1"), String::new());
+    let mut node = sandbox.manager("n1");
+    let mut key = String::new();
     plant_secrets(&node);
     for (point, action, exposed) in
         [("saved", Action::Enable, 0), ("unwrapped", Action::Disable, 3), ("rekeyed", Action::Enable, 0)]
@@ -144,7 +145,8 @@ fn managers_lock_and_workers_do_not() {
 #[test]
 fn a_joining_manager_is_locked_at_once_and_can_force_a_new_cluster() {
     let Some(sandbox) = Sandbox::open() else { return };
-    let (mut first, mut second) = (sandbox.daemon("n1"), sandbox.daemon("n2"));
+    let mut first = sandbox.daemon("n1");
+    let mut second = sandbox.daemon("n2");
     let key = key_in(&first.rswarm(&["init", "--autolock", "--listen-addr", "127.0.0.1:2377"]).success());
     second.join(&first.token("manager"), "127.0.0.1:2377", "127.0.0.2").success();
     assert_eq!(exposed_files(&first) + &exposed_files(&second), "");

@@ -17,7 +17,8 @@ fn responds(sandbox: &Sandbox, status: u16) -> bool {
 /// Runs a command while requests arrive. Also returns how many of them failed.
 fn run_under_load(sandbox: &Sandbox, node: &Node<'_>, line: &str) -> (CommandOutput, usize) {
     std::thread::scope(|scope| {
-        let (command, mut failed) = (scope.spawn(|| run(node, line)), 0);
+        let command = scope.spawn(|| run(node, line));
+        let mut failed = 0;
         while !command.is_finished() {
             failed += usize::from(!responds(sandbox, 200));
             std::thread::sleep(Duration::from_millis(5));
@@ -49,7 +50,8 @@ fn a_canary_that_returns_errors_is_rolled_back_and_a_good_one_is_promoted() {
 #[test]
 fn a_stack_canary_without_traffic_is_inconclusive_and_a_rollback_can_skip_it() {
     let Some(sandbox) = Sandbox::open() else { return };
-    let (node, file) = (&sandbox.manager("n1"), sandbox.path("shop.yaml"));
+    let node = &sandbox.manager("n1");
+    let file = sandbox.path("shop.yaml");
     let deploy = |mark: u32, canary: &str, options: &str| {
         let service =
             format!("image: rswarm/demo, environment: [A={mark}], x-http: a.test, x-canary: {{{canary}}}");

@@ -38,8 +38,9 @@ fn files_survive_an_import_a_move_and_an_export() {
     let Some(sandbox) = Sandbox::open() else { return };
     let nodes = cluster(&sandbox, 1, 1);
     let [first, second] = &nodes[..] else { panic!("two nodes") };
-    let (source, archive, file) =
-        (sandbox.path("source"), sandbox.path("data.tar"), sandbox.path("compose.yaml"));
+    let source = sandbox.path("source");
+    let archive = sandbox.path("data.tar");
+    let file = sandbox.path("compose.yaml");
     fill(&source);
     let service = "{image: rswarm/demo, volumes: ['data:/data']}";
     fs::write(&file, format!("services: {{db: {service}}}\nvolumes: {{data: {{external: true}}}}"))
@@ -76,7 +77,8 @@ fn up_keeps_data_as_compose_does() {
     let Some(sandbox) = Sandbox::open() else { return };
     let node = sandbox.manager("n1");
     load(&sandbox, &node);
-    let (project, host) = (sandbox.path("shop"), sandbox.path("host/logs"));
+    let project = sandbox.path("shop");
+    let host = sandbox.path("host/logs");
     fs::create_dir(&project).expect("a directory");
     let up = |revision: u32| {
         let text = format!(
@@ -109,7 +111,8 @@ fn up_keeps_data_as_compose_does() {
 #[test]
 fn down_keeps_a_volume_that_has_become_external() {
     let Some(sandbox) = Sandbox::open() else { return };
-    let (node, file) = (sandbox.manager("n1"), sandbox.path("compose.yaml"));
+    let node = sandbox.manager("n1");
+    let file = sandbox.path("compose.yaml");
     let project = |command: &str| run(&node, &format!("{command} -p shop -f {}", file.display())).success();
     for volume in ["{}", "{external: true, name: shop_data}"] {
         let service = "{image: rswarm/demo, volumes: ['data:/data']}";
@@ -128,15 +131,17 @@ fn down_keeps_a_volume_that_has_become_external() {
 #[test]
 fn an_external_volume_comes_from_docker() {
     let Some(sandbox) = Sandbox::open() else { return };
-    let (node, files, docker) =
-        (sandbox.manager("n1"), sandbox.path("docker/_data"), sandbox.path("docker/docker"));
+    let node = sandbox.manager("n1");
+    let files = sandbox.path("docker/_data");
+    let docker = sandbox.path("docker/docker");
     fill(&files);
     let script =
         format!("#!/bin/sh\n[ \"$1 $2 $5\" = 'volume inspect old' ] && echo local 0 {}\n", files.display());
     fs::write(&docker, script)
         .and_then(|()| fs::set_permissions(&docker, fs::Permissions::from_mode(0o755)))
         .expect("a script");
-    let (file, service) = (sandbox.path("compose.yaml"), "{image: rswarm/demo, volumes: ['data:/data']}");
+    let file = sandbox.path("compose.yaml");
+    let service = "{image: rswarm/demo, volumes: ['data:/data']}";
     fs::write(&file, format!("services: {{db: {service}}}\nvolumes: {{data: {{external: true}}}}"))
         .expect("a file");
     let up = format!("up -p shop -f {}", file.display());
@@ -150,7 +155,8 @@ fn an_external_volume_comes_from_docker() {
 #[test]
 fn a_renamed_service_waits_for_its_old_task_across_a_daemon_restart() {
     let Some(sandbox) = Sandbox::open() else { return };
-    let (mut node, file) = (sandbox.manager("n1"), sandbox.path("compose.yaml"));
+    let mut node = sandbox.manager("n1");
+    let file = sandbox.path("compose.yaml");
     let deploy = |node: &Node<'_>, name: &str, options: &str| {
         let service = "{image: rswarm/demo, command: [--ignore-sigterm], stop_grace_period: 4s, volumes: ['data:/data']}";
         fs::write(&file, format!("services: {{{name}: {service}}}\nvolumes: {{data: }}")).expect("a file");

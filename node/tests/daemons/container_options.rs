@@ -18,7 +18,8 @@ fn await_status(node: &Node<'_>, service: &str, expected: &str) {
 fn the_node_resolves_variables_files_and_groups() {
     let Some(sandbox) = Sandbox::open() else { return };
     let nodes = cluster(&sandbox, 1, 0);
-    let (node, file) = (&nodes[0], sandbox.path("password"));
+    let node = &nodes[0];
+    let file = sandbox.path("password");
     fs::write(&file, "hunter2").expect("the sandbox is writable");
     run(node, &format!("secret create password {}", file.display()));
     run(node, "config create --allow-empty empty /dev/null");

@@ -23,7 +23,8 @@ fn payload(node: &Node<'_>, text: &str) -> String {
 }
 
 fn create(node: &Node<'_>, kind: pb::ContentKind, name: &str, text: &str) {
-    let (payload, template) = (payload(node, text), text.contains("{{"));
+    let payload = payload(node, text);
+    let template = text.contains("{{");
     let request = pb::CreateContentRequest {
         kind: kind.into(),
         name: name.into(),
@@ -46,7 +47,8 @@ fn update(node: &Node<'_>, kind: pb::ContentKind, name: &str, text: &str) {
 /// Runs a service of one task on a node.
 fn serve(manager: &Node<'_>, on: &Node<'_>, secrets: Vec<ContentFile>, configs: Vec<ContentFile>) {
     let mut container = ContainerSpec::new("rswarm/demo");
-    (container.options.secrets, container.options.configs) = (secrets, configs);
+    container.options.secrets = secrets;
+    container.options.configs = configs;
     let mut spec = ServiceSpec::new("web", 1, container);
     let constraint = format!("node.id=={}", on.node_id()).parse().expect("a constraint");
     Arc::make_mut(&mut spec.task).placement.constraints.push(constraint);
@@ -124,12 +126,15 @@ fn secret_and_config_files_are_updated_and_removed_with_their_task() {
 fn a_retried_update_returns_the_original_response() {
     let Some(sandbox) = Sandbox::open() else { return };
     let nodes = cluster(&sandbox, 1, 0);
-    let (node, kind) = (&nodes[0], pb::ContentKind::Config);
+    let node = &nodes[0];
+    let kind = pb::ContentKind::Config;
     create(node, kind, "app", "one");
     serve(node, node, Vec::new(), vec![file("app")]);
     let payload = payload(node, "two");
     let send = || {
-        let (kind, content, payload) = (kind.into(), "app".into(), payload.clone());
+        let kind = kind.into();
+        let content = "app".into();
+        let payload = payload.clone();
         let update = pb::UpdateContentRequest { kind, content, payload, ..Default::default() };
         let mut request = tonic::Request::new(update);
         request.metadata_mut().insert(REQUEST_ID, "0".repeat(32).parse().expect("digits"));
@@ -188,7 +193,8 @@ fn a_plan_references_a_secret_without_containing_it() {
         node.rswarm(&["secret", "update", "--dry-run", "key", text.to_str().expect("text")]).success();
     assert!(output.contains("~ secret key\n    ~ version: 1 → 2") && output.contains("web.1"), "{output}");
 
-    let (kind, payload) = (pb::ContentKind::Secret.into(), payload(node, CANARY));
+    let kind = pb::ContentKind::Secret.into();
+    let payload = payload(node, CANARY);
     let request = pb::UpdateContentRequest { kind, content: "key".into(), payload, ..Default::default() };
     let planned = pb::PlannedRequest { what: Some(What::UpdateContent(request)) };
     let dry_run = node.call(async |mut client| client.diagnostics.rehearse(planned).await);
@@ -336,13 +342,15 @@ fn the_internal_ca_can_be_replaced_only_by_a_ca_with_its_key() {
     let Some(sandbox) = Sandbox::open() else { return };
     let node = sandbox.manager("n1");
     let original = node.rswarm(&["http", "ca"]).success();
-    let (key, other) = (KeyPair::generate().expect("a key"), KeyPair::generate().expect("a key"));
+    let key = KeyPair::generate().expect("a key");
+    let other = KeyPair::generate().expect("a key");
     let certificate = |is_ca| {
         let mut params = CertificateParams::default();
         params.is_ca = is_ca;
         params.self_signed(&key).expect("a certificate").pem()
     };
-    let (root, leaf) = (certificate(IsCa::Ca(BasicConstraints::Unconstrained)), certificate(IsCa::NoCa));
+    let root = certificate(IsCa::Ca(BasicConstraints::Unconstrained));
+    let leaf = certificate(IsCa::NoCa);
     let update = |data: &str, options: &[&str]| {
         let file = sandbox.path("ca.pem");
         std::fs::write(&file, data).expect("a file");

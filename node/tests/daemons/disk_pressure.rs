@@ -23,7 +23,8 @@ fn join_with_small_disk<'a>(manager: &Node<'_>, mut worker: Node<'a>) -> Node<'a
 fn a_filling_disk_loses_unused_images_and_then_receives_no_tasks() {
     let Some(sandbox) = Sandbox::open() else { return };
     let registry = sandbox.netns.run(Registry::start).expect("the namespace exists");
-    let (manager, worker) = (sandbox.manager("n1"), sandbox.machine("n2"));
+    let manager = sandbox.manager("n1");
+    let worker = sandbox.machine("n2");
     let worker = join_with_small_disk(&manager, worker);
     let on_worker = format!("node.id=={}", worker.node_id());
     let create = |name: &str, image: &str| {
@@ -95,7 +96,8 @@ fn a_worker_stays_under_pressure_through_a_restart_until_enough_is_free() {
 fn a_pull_that_runs_out_of_space_removes_old_revisions_or_is_reported() {
     let Some(sandbox) = Sandbox::open() else { return };
     let registry = sandbox.netns.run(Registry::start).expect("the namespace exists");
-    let (manager, worker) = (sandbox.manager("n1"), sandbox.machine("n2"));
+    let manager = sandbox.manager("n1");
+    let worker = sandbox.machine("n2");
     let worker = join_with_small_disk(&manager, worker);
     let on_worker = format!("node.id=={}", worker.node_id());
     let offer = |tag: &str, mib: usize| {
@@ -164,8 +166,8 @@ fn a_pull_that_started_before_space_was_freed_does_not_mark_the_disk_as_full() {
     let manager = sandbox.manager("n1");
     let worker = join_with_small_disk(&manager, sandbox.machine("n2"));
     registry.offer("app", "old", &[Layer::new().file("data", &"o".repeat(20 << 20)).end()]);
-    let (old, on_worker) =
-        (format!("{}/app:old", registry.address), format!("node.id=={}", worker.node_id()));
+    let old = format!("{}/app:old", registry.address);
+    let on_worker = format!("node.id=={}", worker.node_id());
     let options = ["--restart-condition", "none", "--constraint", &on_worker, &old];
     manager.rswarm(&[&["service", "create", "-d", "--name", "old"], &options[..]].concat()).success();
     worker.until("the task has failed", |node| node.log().contains("cannot start the task"));
@@ -176,7 +178,8 @@ fn a_pull_that_started_before_space_was_freed_does_not_mark_the_disk_as_full() {
         worker.until("the unused image is evicted", |node| node.log().contains("removed an unused image"));
     });
     pull.rejected(1, &["No space left on device"]);
-    let (is_full, was_freed) = ("not enough disk space for image", "has been freed since");
+    let is_full = "not enough disk space for image";
+    let was_freed = "has been freed since";
     worker.until("the failure is handled", |node| {
         [is_full, was_freed].iter().any(|it| node.log().contains(it))
     });

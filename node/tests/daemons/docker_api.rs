@@ -283,7 +283,8 @@ fn the_platforms_that_a_client_names_with_a_digest_are_kept() {
 fn a_worker_shows_the_cluster_without_secrets_and_rejects_changes() {
     let Some(sandbox) = Sandbox::open() else { return };
     let nodes = cluster(&sandbox, 1, 1);
-    let (manager, worker) = (&nodes[0], &nodes[1]);
+    let manager = &nodes[0];
+    let worker = &nodes[1];
     let env = ["DB_PASSWORD=hunter2", "COLOR=blue"];
     let spec = json!({
         "Name": "web",
@@ -314,7 +315,8 @@ fn a_worker_shows_the_cluster_without_secrets_and_rejects_changes() {
 fn a_worker_reads_the_logs_of_its_own_tasks_and_the_events_of_the_cluster() {
     let Some(sandbox) = Sandbox::open() else { return };
     let nodes = cluster(&sandbox, 1, 1);
-    let (manager, worker) = (&nodes[0], &nodes[1]);
+    let manager = &nodes[0];
+    let worker = &nodes[1];
     let spec = json!({
         "Name": "web",
         "TaskTemplate": { "ContainerSpec": { "Image": "rswarm/demo" } },
@@ -326,13 +328,15 @@ fn a_worker_reads_the_logs_of_its_own_tasks_and_the_events_of_the_cluster() {
         let tasks = tasks.as_array().into_iter().flatten();
         tasks.filter(|task| task["Status"]["State"] == "running").count() == 2
     });
-    let (tasks, here) = (get(manager, "/tasks"), worker.node_id());
+    let tasks = get(manager, "/tasks");
+    let here = worker.node_id();
     let task = |is_here: bool| {
         let mut all = tasks.as_array().expect("a list").iter();
         let found = all.find(|task| (task["NodeID"] == here.as_str()) == is_here).expect("one for each node");
         found["ID"].as_str().expect("an id").to_owned()
     };
-    let (own, other) = (task(true), task(false));
+    let own = task(true);
+    let other = task(false);
 
     let read = |path: &str| {
         let output = call(worker, "GET", &format!("{path}?stdout=1&stderr=1&details=1"), &Json::Null).1;
@@ -414,7 +418,8 @@ fn the_docker_command_deploys_a_stack_again_after_a_file_has_changed() {
     let Some(sandbox) = Sandbox::open().filter(|_| Docker::is_installed()) else { return };
     let nodes = cluster(&sandbox, 1, 0);
     let docker = Docker(&nodes[0]);
-    let (file, site) = (sandbox.path("compose.yaml"), sandbox.path("site.conf"));
+    let file = sandbox.path("compose.yaml");
+    let site = sandbox.path("site.conf");
     let text = "
 version: '3.8'
 services:

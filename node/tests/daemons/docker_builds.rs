@@ -149,7 +149,8 @@ fn install_clients(sandbox: &Sandbox) -> Option<PathBuf> {
 fn dockers_clients_build_the_same_image_as_rswarm() {
     let Some(sandbox) = Sandbox::open() else { return };
     let Some(config) = install_clients(&sandbox) else { return };
-    let (node, app) = (&sandbox.daemon("n1"), project(&sandbox));
+    let node = &sandbox.daemon("n1");
+    let app = project(&sandbox);
     let run = |script: &str, succeeds: bool| {
         let mut shell = Command::new("sh");
         shell.args(["-c", &format!("exec 2>&1; {script}")]).current_dir(&app).env_clear();

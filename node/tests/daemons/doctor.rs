@@ -64,7 +64,8 @@ fn ports_that_another_program_holds_appear_in_the_status_until_they_are_free() {
 #[test]
 fn a_wrong_clock_of_a_worker_appears_on_the_manager() {
     let Some(sandbox) = Sandbox::open() else { return };
-    let (manager, mut worker) = (sandbox.manager("n1"), sandbox.machine("n2"));
+    let manager = sandbox.manager("n1");
+    let mut worker = sandbox.machine("n2");
     let clock = sandbox.path("clock");
     fs::write(&clock, (-3 * 3_600_000).to_string()).expect("a file");
     worker.start_with(|daemon| daemon.env("RSWARM_LAB_CLOCK", &clock));

@@ -85,7 +85,8 @@ fn a_node_behind_nat_runs_tasks_and_survives_a_restart() {
 #[test]
 fn nodes_advertise_ipv6_and_serve_clients_of_both_families() {
     let Some(sandbox) = Sandbox::open() else { return };
-    let (manager, worker) = (sandbox.daemon("n1"), sandbox.daemon("n2"));
+    let manager = sandbox.daemon("n1");
+    let worker = sandbox.daemon("n2");
     manager.rswarm(&["init", "--advertise-addr", "::1", "--listen-addr", "127.0.0.1"]).rejected(1, &["IPv6"]);
     manager.rswarm(&["init", "--advertise-addr", "::1"]).success();
     let create =

@@ -35,7 +35,8 @@ fn blocked_threads(node: &Node<'_>) -> usize {
 #[test]
 fn only_the_tasks_on_a_hung_mount_wait() {
     let Some(sandbox) = Sandbox::open() else { return };
-    let (nas, link) = (sandbox.path("nas"), sandbox.path("link"));
+    let nas = sandbox.path("nas");
+    let link = sandbox.path("link");
     let Some(device) = hang(&nas) else { return };
     std::os::unix::fs::symlink(nas.join("share"), &link).expect("a link");
     let mut node = sandbox.manager("n1");

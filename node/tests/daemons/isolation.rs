@@ -83,7 +83,8 @@ fn planted_values_stay_in_their_namespace() {
     let ids = node.rswarm(&["service", "ls", "-q"]).success();
     plant(node, "shop", "own", "8003");
 
-    let (admin, viewer) = (token(node, "admin", "shop"), token(node, "viewer", "shop"));
+    let admin = token(node, "admin", "shop");
+    let viewer = token(node, "viewer", "shop");
     for (token, scope, ids) in [(&admin, "shop", ""), (&admin, "*", &ids), (&viewer, "shop", "")] {
         let all = read_everything(node, token, scope, ids);
         let find = |text: &str| String::from_iter(all.iter().filter(|it| it.contains(text)).cloned());

@@ -37,7 +37,8 @@ fn ca_hash(node: &Node<'_>) -> String {
 }
 
 fn anonymously<T: Send>(node: &Node<'_>, action: impl AsyncFnOnce(Client) -> T + Send) -> T {
-    let (address, hash) = (ADDRESS.parse::<ApiAddress>().unwrap(), ca_hash(node));
+    let address = ADDRESS.parse::<ApiAddress>().unwrap();
+    let hash = ca_hash(node);
     node.sandbox.inside(async |_| action(address.connect(&hash, None).await.unwrap().client(None)).await)
 }
 
@@ -65,7 +66,9 @@ fn connect(sandbox: &Sandbox, address: &str) -> Option<TcpStream> {
 fn the_listener_follows_settings_roles_and_the_root() {
     let Some(sandbox) = Sandbox::open() else { return };
     let nodes = cluster(&sandbox, 1, 1);
-    let (leader, other, id) = (&nodes[0], &nodes[1], nodes[1].node_id());
+    let leader = &nodes[0];
+    let other = &nodes[1];
+    let id = nodes[1].node_id();
     let until_open =
         |address, is_open| leader.until(address, |_| connect(&sandbox, address).is_some() == is_open);
     let until_status =

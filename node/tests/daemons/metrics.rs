@@ -105,7 +105,8 @@ fn docker_sd_targets(node: &Node<'_>) -> Vec<Target> {
         serde_json::from_str(&text).expect("a list")
     };
     let text = |json: &Json| json.as_str().unwrap_or_default().to_owned();
-    let (services, tasks) = (listed("/services"), listed("/tasks"));
+    let services = listed("/services");
+    let tasks = listed("/tasks");
     let mut found = Vec::new();
     for task in &tasks {
         let service =
@@ -243,7 +244,8 @@ fn task_metrics_match_the_actual_usage() {
         let label = "container_label_com_docker_swarm_service_name=\"web\"";
         sum(&scrape(&nodes[0]), name, label).unwrap_or_default()
     };
-    let (memory, started_at) = (64 << 20, Instant::now());
+    let memory = 64 << 20;
+    let started_at = Instant::now();
     let before = used("container_cpu_usage_seconds_total");
     for request in ["GET /burn?mem=64m", "GET /cpu?seconds=60"] {
         nodes[0].until(request, |_| sandbox.exchange(8080, request, "localhost").contains(" 200 "));

@@ -44,7 +44,8 @@ fn the_monitoring_stack_serves_node_metrics_on_cluster_networks() {
         let text = get(&sandbox, 9323, "/metrics?part=cluster");
         text.contains(running) && !text.contains("node_load1")
     });
-    let (containers, machine) = (get(&sandbox, 8080, "/metrics"), get(&sandbox, 9100, "/metrics"));
+    let containers = get(&sandbox, 8080, "/metrics");
+    let machine = get(&sandbox, 9100, "/metrics");
     assert!(containers.contains("\ncontainer_memory_usage_bytes{id=\"/docker/"), "{containers}");
     assert!(machine.contains("\nnode_load1 ") && !machine.contains("\ncontainer_"), "{machine}");
     assert!(get(&sandbox, 9323, "/services").starts_with("HTTP/1.1 404 "));

@@ -64,7 +64,9 @@ fn two_namespaces_run_the_same_stack_with_their_own_data() {
 fn a_volume_of_a_namespace_is_backed_up_verified_moved_and_restored() {
     let Some(sandbox) = Sandbox::open() else { return };
     let nodes = cluster(&sandbox, 1, 1);
-    let (node, manager, worker) = (&nodes[0], nodes[0].node_id(), nodes[1].node_id());
+    let node = &nodes[0];
+    let manager = nodes[0].node_id();
+    let worker = nodes[1].node_id();
     let shop = |line: &str| run(node, &format!("--namespace shop {line}")).success();
     run(node, "namespace create shop").success();
     let preference = format!("--placement-pref prefer=node.id=={worker},weight=100");

@@ -19,7 +19,8 @@ impl<'sandbox> UiSession<'sandbox> {
         let ui = node.ui();
         let (server, token) = ui.address.split_once("/#enter=").expect("a URL with a token");
         let (_, port) = server.rsplit_once(':').expect("a port");
-        let (port, token) = (port.parse().expect("a port"), token.to_owned());
+        let port = port.parse().expect("a port");
+        let token = token.to_owned();
         let mut page = Self { sandbox: node.sandbox, _ui: ui, port, cookie: String::new() };
         let (head, _) = page.request("POST /enter", &token, "");
         let (_, cookie) = head.split_once("set-cookie: ").expect("a cookie");
@@ -29,7 +30,8 @@ impl<'sandbox> UiSession<'sandbox> {
 
     /// Sends a request, and reads the response's headers and body up to the end or to the text `until`.
     fn request(&self, line: &str, body: &str, until: &str) -> (String, String) {
-        let (port, cookie) = (self.port, &self.cookie);
+        let port = self.port;
+        let cookie = &self.cookie;
         let request = format!(
             "{line} HTTP/1.0\r\nHost: 127.0.0.1:{port}\r\nOrigin: http://127.0.0.1:{port}\r\nCookie: {cookie}\r\n\
              Content-Length: {}\r\n\r\n{body}",
@@ -39,7 +41,8 @@ impl<'sandbox> UiSession<'sandbox> {
             let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port))?;
             stream.set_read_timeout(Some(TIMEOUT))?;
             stream.write_all(request.as_bytes())?;
-            let (mut response, mut buffer) = (Vec::new(), [0; 4096]);
+            let mut response = Vec::new();
+            let mut buffer = [0; 4096];
             loop {
                 let count = stream.read(&mut buffer)?;
                 response.extend_from_slice(&buffer[..count]);
@@ -177,7 +180,8 @@ fn a_stack_is_edited_with_its_variables_and_stale_plans_are_rejected() {
         page.plan(json!({ "action": "stack.deploy", "id": "team/shop", "values": values, "variables": { "SHOP_KEY": null } }))
     };
     assert_eq!(edit("x-path: $PATH")["missing"], json!(["PATH"]), "the server's environment is not used");
-    let (first, second) = (edit("# first"), edit("# second"));
+    let first = edit("# first");
+    let second = edit("# second");
     page.apply(&first);
     page.assert_stale(&first);
     page.assert_stale(&second);
@@ -189,7 +193,8 @@ fn a_stack_is_edited_with_its_variables_and_stale_plans_are_rejected() {
             json!({ "action": "service.scale", "id": "team/shop_web", "values": { "replicas": count } }),
         )
     };
-    let (one, two) = (scale("1"), scale("2"));
+    let one = scale("1");
+    let two = scale("2");
     assert_eq!(one["command"], "rswarm service scale team/shop_web=1");
     page.apply(&one);
     page.assert_stale(&two);

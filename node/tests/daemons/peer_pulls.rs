@@ -88,7 +88,8 @@ fn a_large_image_rolls_out_to_five_nodes_by_one_pull_from_the_registry() {
         started_at.elapsed().as_secs_f64()
     };
     for ((alone, _), (all, layers)) in &images {
-        let (one, five) = (pull(&nodes[..1], alone), pull(&nodes, all));
+        let one = pull(&nodes[..1], alone);
+        let five = pull(&nodes, all);
         println!("    one node {one:.2} s, five nodes {five:.2} s: {:.2} times as long", five / one);
         let counts: Vec<usize> = layers.iter().map(|digest| pull_count(&registry, digest)).collect();
         assert_eq!(counts, [1; 5], "{:?}", registry.requests(""));

@@ -69,14 +69,17 @@ fn users<'a>(node: &'a Node<'a>) -> [User<'a>; 3] {
 #[test]
 fn an_editors_image_affects_no_other_namespace_and_no_privileged_service() {
     let Some(sandbox) = Sandbox::open() else { return };
-    let (node, registry) = (sandbox.manager("n1"), sandbox.netns.run(Registry::start).unwrap());
-    let ([admin, shop, blog], name) = (users(&node), format!("{}/proxy:3", registry.address));
+    let node = sandbox.manager("n1");
+    let registry = sandbox.netns.run(Registry::start).unwrap();
+    let [admin, shop, blog] = users(&node);
+    let name = format!("{}/proxy:3", registry.address);
     let default = User::new(&node, "editor", "default");
     let of_default = default.load(&name, "default");
     assert_eq!(default.deploy("own", &name), of_default);
     admin.create("proxy", &name).rejected(1, &["no manager has it"]);
 
-    let (shared, private) = (admin.load(&name, "shared"), shop.load(&name, "shop"));
+    let shared = admin.load(&name, "shared");
+    let private = shop.load(&name, "shop");
     assert_eq!([&admin, &shop, &blog].map(|user| user.deploy("proxy", &name)), [&*shared, &private, &shared]);
     assert_eq!(admin.deploy("shop/edge", &format!("--replicas 0 --cap-add NET_ADMIN {name}")), shared);
     admin
@@ -113,11 +116,14 @@ fn an_editors_image_affects_no_other_namespace_and_no_privileged_service() {
 #[test]
 fn a_namespace_uses_only_its_own_logins_and_allowed_registries() {
     let Some(sandbox) = Sandbox::open() else { return };
-    let (node, registry) = (sandbox.manager("n1"), sandbox.netns.run(Registry::start).unwrap());
-    let ([admin, shop, blog], address) = (users(&node), registry.address);
+    let node = sandbox.manager("n1");
+    let registry = sandbox.netns.run(Registry::start).unwrap();
+    let [admin, shop, blog] = users(&node);
+    let address = registry.address;
     let (digest, _) = registry.offer("app", "1", &[Layer::new().file("what", "1").end()]);
     registry.require_auth(Auth::Basic("Basic dTpw".into()));
-    let (name, pull) = (format!("{address}/app:1"), format!("image pull {address}/app:1"));
+    let name = format!("{address}/app:1");
+    let pull = format!("image pull {address}/app:1");
     admin.run(&format!("login --cluster -u u -p p {address}")).success();
     shop.run(&format!("login -u u -p p {address}")).success();
     shop.run(&pull).success();

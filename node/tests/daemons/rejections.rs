@@ -72,10 +72,13 @@ fn a_failed_init_leaves_the_node_able_to_init() {
 #[test]
 fn a_failed_join_leaves_the_node_able_to_join() {
     let Some(sandbox) = Sandbox::open() else { return };
-    let (manager, foreign_manager, node) = (sandbox.daemon("m"), sandbox.daemon("s"), sandbox.daemon("w"));
+    let manager = sandbox.daemon("m");
+    let foreign_manager = sandbox.daemon("s");
+    let node = sandbox.daemon("w");
     manager.init("127.0.0.1").success();
     foreign_manager.init("127.0.0.3").success();
-    let (manager_addr, here) = ("127.0.0.1:2377", "127.0.0.2");
+    let manager_addr = "127.0.0.1:2377";
+    let here = "127.0.0.2";
     let token = manager.token("worker");
     let foreign = foreign_manager.token("worker");
     let wrong = format!("{}{}", &token[..token.len() - 25], &foreign[foreign.len() - 25..]);
@@ -120,7 +123,8 @@ fn a_failed_join_leaves_the_node_able_to_join() {
     }
     node.join(&token, manager_addr, here).rejected(1, &["already part of a cluster", "rswarm leave"]);
 
-    let (manager_id, worker_id) = (manager.node_id(), node.node_id());
+    let manager_id = manager.node_id();
+    let worker_id = node.node_id();
     manager.rswarm(&["node", "rm", &worker_id]).rejected(1, &["not down", "rswarm leave", "--force"]);
     for args in [
         &["node", "rm", &manager_id][..],
@@ -166,14 +170,18 @@ fn callers_without_the_right_certificate_are_rejected() {
     use pb::local_client::LocalClient;
     use pb::raft_client::RaftClient;
     let Some(sandbox) = Sandbox::open() else { return };
-    let (manager, worker, foreign_manager) = (sandbox.daemon("m"), sandbox.daemon("w"), sandbox.daemon("s"));
+    let manager = sandbox.daemon("m");
+    let worker = sandbox.daemon("w");
+    let foreign_manager = sandbox.daemon("s");
     manager.init("127.0.0.1").success();
     foreign_manager.init("127.0.0.3").success();
     let token = manager.token("worker");
     worker.join(&token, "127.0.0.1:2377", "127.0.0.2").success();
-    let (manager_id, worker_id) = (manager.node_id(), worker.node_id());
+    let manager_id = manager.node_id();
+    let worker_id = worker.node_id();
     let load = |node: &Node<'_>| Identity::load(&node.state).expect("a valid identity").expect("a member");
-    let (worker_identity, foreign_identity) = (load(&worker), load(&foreign_manager));
+    let worker_identity = load(&worker);
+    let foreign_identity = load(&foreign_manager);
     let digest = token.split('-').nth(2).expect("a digest").to_owned();
 
     let codes = |caller: Option<&Identity>| {
@@ -219,12 +227,16 @@ fn callers_without_the_right_certificate_are_rejected() {
     let mut expected = [PermissionDenied; 8];
     // A worker may list objects. It may ask for a certificate, but not with an invalid request; it may leave, and
     // ask for blobs.
-    (expected[0], expected[5]) = (Code::Ok, InvalidArgument);
-    (expected[6], expected[7]) = (Code::Ok, NotFound);
+    expected[0] = Code::Ok;
+    expected[5] = InvalidArgument;
+    expected[6] = Code::Ok;
+    expected[7] = NotFound;
     assert_eq!(codes(Some(&worker_identity)), expected, "a worker");
     manager.rswarm(&["node", "rm", "--force", &worker_id]).success();
     // A removed node may still ask to leave, which changes nothing and is no error.
-    (expected[0], expected[5], expected[7]) = (PermissionDenied, PermissionDenied, PermissionDenied);
+    expected[0] = PermissionDenied;
+    expected[5] = PermissionDenied;
+    expected[7] = PermissionDenied;
     assert_eq!(codes(Some(&worker_identity)), expected, "a removed node");
     assert_eq!(manager.rswarm(&["node", "ls", "-q"]).success().lines().count(), 1);
 }
@@ -575,7 +587,8 @@ fn two_daemons_cannot_share_directories_or_sockets() {
         command.arg("--state-dir").arg(state).arg("--run-dir").arg(run);
         command
     };
-    let (mine, theirs) = (sandbox.path("n1"), sandbox.path("n2"));
+    let mine = sandbox.path("n1");
+    let theirs = sandbox.path("n2");
     assert_fails(
         daemon(&other.socket(), &node.state, &theirs),
         &["another daemon uses the state", "--state-dir"],
@@ -747,7 +760,8 @@ fn a_task_without_credentials_is_rejected_with_the_registry_error() {
     registry.offer("vault/web", "1", &[Layer::new().file("a", "").end()]);
     registry.require_auth(Auth::Basic("Basic dTpw".into()));
     let node = sandbox.manager("n1");
-    let (host, message) = (registry.address.to_string(), "authentication required for the vault");
+    let host = registry.address.to_string();
+    let message = "authentication required for the vault";
     let image = format!("{host}/vault/web:1");
     let create = ["service", "create", "-q", "--name", "vault", "--restart-condition", "none", &image];
     node.rswarm(&create).rejected(3, &["vault", message, &host]);

@@ -164,11 +164,12 @@ fn uploads_outlive_the_manager_that_received_them() {
     let first = Project::new(&nodes[0], &nodes[0], "'./conf:/conf:ro'");
     first.write("conf/site", "1");
     first.run("up").success();
-    let (directory, here) = (first.directory, format!("--constraint-rm=node.id=={}", nodes[0].node_id()));
+    let directory = first.directory;
+    let here = format!("--constraint-rm=node.id=={}", nodes[0].node_id());
     nodes[0].stop();
     let there = format!("--constraint-add=node.id=={}", nodes[3].node_id());
-    let (shop, update) =
-        (Project { manager: &nodes[1], runner: &nodes[3], directory }, ["service", "update", &here, &there]);
+    let shop = Project { manager: &nodes[1], runner: &nodes[3], directory };
+    let update = ["service", "update", &here, &there];
     shop.manager.until("a leader accepts the update", |node| {
         node.rswarm(&[&update[..], &["shop_web"]].concat()).code == 0
     });

@@ -20,7 +20,8 @@ fn service(name: &str, image: &str, fields: &[&str]) -> DeclaredService {
 
 fn shop(services: Vec<DeclaredService>) -> pb::DeclaredSet {
     let networks = if services.is_empty() { Vec::new() } else { vec![NetworkSpec::new("shop_back")] };
-    let (owner, origin) = ("shop".into(), "compose.yaml".into());
+    let owner = "shop".into();
+    let origin = "compose.yaml".into();
     let contents = Vec::new();
     (&DeclaredSet { owner, origin, networks, contents, services, prune: true, ..Default::default() }).into()
 }

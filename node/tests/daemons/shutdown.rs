@@ -42,7 +42,8 @@ fn web_and_db(manager: &Node<'_>, options: &[&str]) -> (String, String) {
 
 #[track_caller]
 fn assert_stopped_in_order(node: &Node<'_>, web: &str, db: &str) {
-    let (web, db) = (exit(node, web).expect("web has exited"), exit(node, db).expect("db has exited"));
+    let web = exit(node, web).expect("web has exited");
+    let db = exit(node, db).expect("db has exited");
     assert_eq!((web.code, db.code), (137, 0), "{web:?} {db:?}");
     assert!(web.finished_unix_ns < db.finished_unix_ns, "db stopped before its dependent");
 }
@@ -52,7 +53,8 @@ fn stateless_tasks_move_and_tasks_with_volumes_return_after_the_boot() {
     let Some(sandbox) = Sandbox::open() else { return };
     let mut nodes = cluster(&sandbox, 1, 1);
     let [manager, worker] = &mut nodes[..] else { unreachable!() };
-    let (manager_id, worker_id) = (manager.node_id(), worker.node_id());
+    let manager_id = manager.node_id();
+    let worker_id = worker.node_id();
     manager.rswarm(&["node", "update", "--availability", "pause", &manager_id]).success();
     let (web, db) = web_and_db(manager, &[]);
     manager.rswarm(&["node", "update", "--availability", "active", &manager_id]).success();
@@ -75,7 +77,8 @@ fn a_fenced_task_stops_before_it_is_replaced_after_its_node_has_left() {
     let Some(sandbox) = Sandbox::open() else { return };
     let nodes = cluster(&sandbox, 1, 1);
     let [manager, worker] = &nodes[..] else { unreachable!() };
-    let (manager_id, worker_id) = (manager.node_id(), worker.node_id());
+    let manager_id = manager.node_id();
+    let worker_id = worker.node_id();
     manager.rswarm(&["node", "update", "--availability", "pause", &manager_id]).success();
     let options = ["--on-node-loss", "fence", "--stop-grace-period", "3s"];
     let old = create(manager, "db", &options, &["--ignore-sigterm"]);

@@ -93,7 +93,8 @@ fn containers_start_in_order_and_restart_alone() {
 fn restarts_in_place_fail_an_update_and_need_no_quorum() {
     let Some(sandbox) = Sandbox::open_with_default_periods() else { return };
     let mut nodes = cluster(&sandbox, 2, 0);
-    let (other, node) = (nodes.pop(), &nodes[0]);
+    let other = nodes.pop();
+    let node = &nodes[0];
     let options =
         format!("--restart-in-place --restart-delay 100ms --constraint node.id=={}", node.node_id());
     run(

@@ -36,7 +36,8 @@ fn push(server: &GitServer, stack: &str, keys: &str) -> String {
 #[test]
 fn commits_are_deployed_rolled_back_and_pruned() {
     let Some((sandbox, server)) = open() else { return };
-    let (node, token) = (&sandbox.manager("n1"), sandbox.path("token"));
+    let node = &sandbox.manager("n1");
+    let token = sandbox.path("token");
     let ok = |line: &str| run(node, line).success();
     push(&server, "shop", "hostname: one");
     let first = push(&server, "blog", "volumes: ['data:/data']");
@@ -101,7 +102,8 @@ fn only_an_authentic_webhook_causes_a_poll() {
     let post = |header: &str| {
         sandbox.exchange(80, "POST /hooks/sync/team/stacks", &format!("hooks.test\r\n{header}"))
     };
-    let (commit, polls) = (push(&server, "shop", "hostname: two"), server.poll_count());
+    let commit = push(&server, "shop", "hostname: two");
+    let polls = server.poll_count();
     node.until("401", |_| {
         post(&format!("X-Hub-Signature-256: sha256={:064}", 0)).starts_with("HTTP/1.1 401")
     });

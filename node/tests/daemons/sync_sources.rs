@@ -217,7 +217,8 @@ fn images_are_built_from_a_private_repository(repository: &Repository<'_>) {
 }
 
 fn only_the_files_of_the_commit_can_be_read(repository: &Repository<'_>) {
-    let (server, outside) = (&repository.server, repository.node.sandbox.path("outside.env"));
+    let server = &repository.server;
+    let outside = repository.node.sandbox.path("outside.env");
     fs::write(&outside, "A=1").unwrap();
     symlink(&outside, server.directory().join("link.env")).unwrap();
     let id = server.commit(&[("assets/logo", "version https://git-lfs.github.com/spec/v1\n")]).unwrap();

@@ -175,7 +175,8 @@ fn an_expired_login_does_not_hide_the_clusters_credentials() {
     let Some(sandbox) = Sandbox::open() else { return };
     let registry = sandbox.netns.run(Registry::start).expect("the namespace exists");
     let (digest, _) = registry.offer("app", "1", &layers("1"));
-    let (nodes, address) = (cluster(&sandbox, 2, 0), registry.address.to_string());
+    let nodes = cluster(&sandbox, 2, 0);
+    let address = registry.address.to_string();
     registry.require_auth(Auth::Basic("Basic dTpw".into()));
     nodes[0].rswarm(&["login", "--cluster", "-u", "u", "-p", "p", &address]).success();
     registry.require_auth(Auth::Basic("Basic dTpx".into()));
@@ -192,7 +193,8 @@ fn an_expired_login_does_not_hide_the_clusters_credentials() {
 fn a_deployment_says_why_it_could_not_check_its_tag_and_a_misspelled_name_is_rejected() {
     let Some(sandbox) = Sandbox::open() else { return };
     let nodes = cluster(&sandbox, 1, 1);
-    let (node, file) = (&nodes[0], sandbox.path("compose.yaml").display().to_string());
+    let node = &nodes[0];
+    let file = sandbox.path("compose.yaml").display().to_string();
     for profile in Profile::ALL {
         let registry = sandbox.netns.run(|| Registry::imitate(profile)).expect("the namespace exists");
         let name = format!("{}/app:latest", registry.address);
@@ -227,8 +229,10 @@ fn a_denied_image_is_accepted_if_a_worker_has_a_login_or_the_image() {
     let Some(sandbox) = Sandbox::open() else { return };
     let registry = sandbox.netns.run(|| Registry::imitate(Profile::Ghcr)).expect("the namespace exists");
     registry.offer("app", "1", &layers("1"));
-    let (nodes, address) = (cluster(&sandbox, 1, 1), registry.address.to_string());
-    let (private, loaded) = (format!("{address}/app:1"), format!("{address}/loaded:1"));
+    let nodes = cluster(&sandbox, 1, 1);
+    let address = registry.address.to_string();
+    let private = format!("{address}/app:1");
+    let loaded = format!("{address}/loaded:1");
     create(&nodes[0], "early", &private, &[]).rejected(1, &["rswarm login"]);
 
     nodes[1].rswarm(&["login", "-u", "u", "-p", "p", &address]).success();

@@ -71,7 +71,8 @@ impl<'a> DockerPort<'a> {
     fn of(node: &'a Node<'a>) -> Self {
         let cluster =
             node.call(async |mut client| client.control.get_cluster(pb::GetClusterRequest {}).await);
-        let (pem, mut roots) = (cluster.expect("a cluster").into_inner().ca_cert_pem, RootCertStore::empty());
+        let pem = cluster.expect("a cluster").into_inner().ca_cert_pem;
+        let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(CertificateDer::pem_slice_iter(pem.as_bytes()).flatten());
         let tls = ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
         Self { node, address: api_address(node), tls: Arc::new(tls) }

@@ -183,7 +183,8 @@ fn the_after_hook_follows_a_timeout_a_cancellation_and_a_crash() {
 #[test]
 fn a_full_destination_and_wrong_credentials_damage_no_other_backup() {
     let Some(sandbox) = Sandbox::open() else { return };
-    let (home, mut store) = (sandbox.manager("n1"), sandbox.machine("n2"));
+    let home = sandbox.manager("n1");
+    let mut store = sandbox.machine("n2");
     fs::create_dir(&store.state).expect("a directory");
     mount(Some("tmpfs"), &store.state, Some("tmpfs"), MsFlags::empty(), Some("size=8m"))
         .expect("a small disk");
@@ -193,8 +194,8 @@ fn a_full_destination_and_wrong_credentials_damage_no_other_backup() {
     spare.join(&home.token("worker"), "127.0.0.1:2377", "127.0.0.3").success();
     let data = start_writer(&home, &home, &store);
 
-    let (s3, credentials) =
-        (format!("s3:http://localhost:{}/bucket", reject_all_keys(&sandbox)), sandbox.path("env"));
+    let s3 = format!("s3:http://localhost:{}/bucket", reject_all_keys(&sandbox));
+    let credentials = sandbox.path("env");
     fs::write(&credentials, "RESTIC_PASSWORD=hidden\nAWS_ACCESS_KEY_ID=key\nAWS_SECRET_ACCESS_KEY=hidden\n")
         .expect("a file");
     run(&home, &format!("secret create keys {}", credentials.display())).success();

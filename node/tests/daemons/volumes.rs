@@ -24,7 +24,8 @@ const PROGRAM: &str = "
 
 /// Loads an image that declares the volumes `/data`, where it has a file, and `/srv/new`.
 pub fn load(sandbox: &Sandbox, node: &Node<'_>) {
-    let (source, program) = (sandbox.path("program.c"), sandbox.path("program"));
+    let source = sandbox.path("program.c");
+    let program = sandbox.path("program");
     fs::write(&source, PROGRAM).expect("a file");
     let compiler = Command::new("cc").arg("-static").arg("-o").arg(&program).arg(&source).status();
     assert!(compiler.expect("a C compiler").success());

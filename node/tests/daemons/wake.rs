@@ -84,7 +84,8 @@ fn wake_while_the_leader_dies(services: usize, rounds: usize) {
 fn the_first_response_arrives_within_300_ms() {
     let Some(sandbox) = Sandbox::open() else { return };
     let nodes = sandbox::cluster(&sandbox, 1, 1);
-    let (names, worker) = (["a", "b", "c", "d", "e"], nodes[1].node_id());
+    let names = ["a", "b", "c", "d", "e"];
+    let worker = nodes[1].node_id();
     nodes[0].rswarm(&["node", "update", "--http=false", &worker]).success();
     names.iter().for_each(|name| create(&nodes[0], name, &worker));
     wait_until_idle(&nodes[0]);

@@ -67,7 +67,8 @@ fn nearest(color: Color, palette: &[Color]) -> u8 {
 /// Decodes the width and the pixels of an image with eight bits per channel.
 fn decode(png: &[u8]) -> (usize, Vec<Color>) {
     let mut rest = png.strip_prefix(MAGIC).expect("a PNG file");
-    let (mut header, mut compressed): (&[u8], Vec<u8>) = (&[], Vec::new());
+    let mut header: &[u8] = &[];
+    let mut compressed: Vec<u8> = Vec::new();
     while let Some((length, part)) = rest.split_first_chunk::<4>() {
         let end = 4 + u32::from_be_bytes(*length) as usize;
         match &part[..4] {
@@ -78,7 +79,8 @@ fn decode(png: &[u8]) -> (usize, Vec<Color>) {
         // Skip the CRC.
         rest = &part[end + 4..];
     }
-    let (width, pixel_format) = (header.first_chunk::<4>().expect("a width"), &header[8..]);
+    let width = header.first_chunk::<4>().expect("a width");
+    let pixel_format = &header[8..];
     let width = u32::from_be_bytes(*width) as usize;
     let channels = match pixel_format {
         [8, 2, 0, 0, 0] => 3,
@@ -93,7 +95,8 @@ fn decode(png: &[u8]) -> (usize, Vec<Color>) {
         let mut bytes = row[1..].to_vec();
         for (at, up) in above.iter().enumerate() {
             let before = |of: &[u8]| at.checked_sub(channels).map_or(0, |at| of[at]);
-            let (left, corner) = (before(&bytes), before(&above));
+            let left = before(&bytes);
+            let corner = before(&above);
             let prediction = match row[0] {
                 0 => 0,
                 1 => left,

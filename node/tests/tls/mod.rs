@@ -50,7 +50,8 @@ pub fn exchange(
         socket.set_read_timeout(Some(TIMEOUT))?;
         let mut stream = BufReader::new(Stream::new(&mut connection, &mut socket));
         stream.get_mut().write_all(request.as_bytes())?;
-        let (mut status, mut rest) = (String::new(), String::new());
+        let mut status = String::new();
+        let mut rest = String::new();
         stream.read_line(&mut status)?;
         on_status();
         // Some servers close without a TLS alert.

@@ -121,7 +121,8 @@ impl Random {
 
     /// An app with up to four routers for its host. Their priorities differ, since Traefik leaves ties to chance.
     fn app(&mut self, name: String) -> App {
-        let (mut labels, mut priorities) = (BTreeMap::new(), BTreeSet::new());
+        let mut labels = BTreeMap::new();
+        let mut priorities = BTreeSet::new();
         for router in (0..=self.below(4)).map(|number| format!("{name}-{number}")) {
             let host = [format!("Host(`{name}.test`)"), format!("HostRegexp(`^{name}\\.te.+$`)")]
                 [self.below(4) / 3]
@@ -159,7 +160,8 @@ impl Random {
     }
 
     fn probe(&mut self, host: String) -> Probe {
-        let (is_tls, method) = (self.below(2) == 0, self.pick(&["GET", "GET", "DELETE", "OPTIONS"]));
+        let is_tls = self.below(2) == 0;
+        let method = self.pick(&["GET", "GET", "DELETE", "OPTIONS"]);
         Probe {
             is_tls,
             method,
@@ -201,7 +203,8 @@ fn no_request_that_traefik_blocks_is_served_and_other_differences_are_documented
     let sandbox = Sandbox::open().expect("this test needs root");
     let entry_points =
         [("web", 80), ("websecure", 443), ("vpn", 8_443)].map(|(name, port)| (name.to_owned(), port)).into();
-    let (mut counts, mut failures) = (BTreeMap::<&str, usize>::new(), Vec::new());
+    let mut counts = BTreeMap::<&str, usize>::new();
+    let mut failures = Vec::new();
     sandbox.inside(async |_| {
         for seed in 0..ROUNDS {
             let mut random = Random(seed);

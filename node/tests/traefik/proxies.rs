@@ -279,7 +279,8 @@ fn traefik(
 async fn backend(listener: TcpListener, name: String, acceptor: TlsAcceptor) {
     let mut connections = JoinSet::new();
     while let Ok((stream, _)) = listener.accept().await {
-        let (name, acceptor) = (name.clone(), acceptor.clone());
+        let name = name.clone();
+        let acceptor = acceptor.clone();
         let echo = service_fn(move |request: Request<Incoming>| {
             let seen = ["x-forwarded-prefix", "x-replaced-path", "x-custom", "x-user"]
                 .map(|it| request.headers().get(it).filter(|value| !value.is_empty()));
@@ -289,7 +290,8 @@ async fn backend(listener: TcpListener, name: String, acceptor: TlsAcceptor) {
             std::future::ready(response.header("x-seen", format!("{seen:?}")).body(Full::new(Bytes::new())))
         });
         connections.spawn(async move {
-            let (server, mut first) = (auto::Builder::new(TokioExecutor::new()), [0]);
+            let server = auto::Builder::new(TokioExecutor::new());
+            let mut first = [0];
             if stream.peek(&mut first).await.is_ok() && first != [0x16] {
                 drop(server.serve_connection(TokioIo::new(stream), echo).await);
             } else if let Ok(stream) = acceptor.accept(stream).await {

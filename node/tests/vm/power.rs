@@ -37,7 +37,8 @@ pub fn cut() -> Result<(), String> {
     machine.disk = Some(disk);
     let mut acknowledged = BTreeSet::new();
     for (boot, cut_after) in WRITES_BEFORE_CUT.into_iter().map(Some).chain([None]).enumerate() {
-        let (mut found, mut written) = (BTreeSet::new(), 0);
+        let mut found = BTreeSet::new();
+        let mut written = 0;
         let result = machine.run_until(super::TIMEOUT, |line| {
             if let Some(name) = line.strip_prefix(FOUND) {
                 found.insert(name.to_owned());
@@ -145,7 +146,8 @@ fn build_image(boot: usize) -> Result<String, Box<dyn Error>> {
 
 /// Checks the tag, the unpacked layer and the blobs of an earlier boot's image.
 fn check_image(boot: usize) -> Result<(), Box<dyn Error>> {
-    let (image, service) = (format!("built:{boot}"), format!("built-{boot}"));
+    let image = format!("built:{boot}");
+    let service = format!("built-{boot}");
     rswarm(&["image", "save", "--output", "/tmp/image.tar", &image])?;
     let flags = ["--network", "host", "--update-progress-deadline", "200s"];
     rswarm(&[&["service", "create", "--name", &service], &flags[..], &[&image]].concat())?;

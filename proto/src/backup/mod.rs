@@ -275,7 +275,8 @@ impl ChunkDecryptor<'_> {
         let mut length = [0; 4];
         self.reader.fill(&mut length)?;
         let length = u32::from_le_bytes(length);
-        let (last, length) = (length & LAST_CHUNK_FLAG != 0, (length & !LAST_CHUNK_FLAG) as usize);
+        let last = length & LAST_CHUNK_FLAG != 0;
+        let length = (length & !LAST_CHUNK_FLAG) as usize;
         if length > CHUNK_BYTES + TAG_BYTES {
             return Err(damaged("invalid chunk length").into());
         }
@@ -283,7 +284,8 @@ impl ChunkDecryptor<'_> {
         self.reader.fill(&mut self.chunk)?;
         let opened = self.key.open_in_place(nonce(self.count), Aad::from([last.into()]), &mut self.chunk);
         let plaintext_len = opened.map_err(|_| damaged("a chunk failed authentication"))?.len();
-        (self.plaintext_range, self.is_last_chunk) = (0..plaintext_len, last);
+        self.plaintext_range = 0..plaintext_len;
+        self.is_last_chunk = last;
         self.count += 1;
         Ok(())
     }

@@ -80,7 +80,8 @@ fn good() -> Vec<u8> {
 }
 
 fn cases() -> BTreeMap<&'static str, Vec<u8>> {
-    let (good, plain) = (good(), plain());
+    let good = good();
+    let plain = plain();
     let chunks = head().bytes.len();
     let second = chunks + 4 + 100 + TAG_BYTES;
     let altered = |change: &dyn Fn(&mut BackupHeader)| {
@@ -203,7 +204,8 @@ fn no_bit_can_be_changed_and_no_byte_cut_off_unnoticed() {
 
 #[test]
 fn a_backup_can_be_read_back_and_reveals_nothing_without_its_key() {
-    let (state, mut bytes) = (cluster(), Vec::new());
+    let state = cluster();
+    let mut bytes = Vec::new();
     write(&state, BackupHeader { made_at_ms: 5, ..Default::default() }, &key(), &mut bytes).unwrap();
     let (header, restored) = read(&mut &*bytes, &key()).unwrap();
     assert_eq!((restored, header.made_at_ms, header.index), (state, 5, 1));

@@ -147,8 +147,8 @@ fn decode_rows(group: &pb::TableRows, rows: &mut Vec<(NetworkAddress, TaskEntry)
     let traffic_state = field("standing", group.standing)?;
     let exposed_port = field("exposed_port", group.exposed_port)?;
     let count = group.nodes.len();
-    let (addresses, slots) =
-        (group.addresses.len() + group.address_steps.len(), group.slots.len() + group.slot_steps.len());
+    let addresses = group.addresses.len() + group.address_steps.len();
+    let slots = group.slots.len() + group.slot_steps.len();
     if addresses != count || slots != count || ![0, count].contains(&group.tasks.len()) {
         let problem = "the address, slot, node and task lists differ in length".to_owned();
         return Err(Invalid::new("nodes", Problem::Malformed(problem)));
@@ -168,9 +168,10 @@ fn decode_rows(group: &pb::TableRows, rows: &mut Vec<(NetworkAddress, TaskEntry)
                 Invalid::new("slots", Problem::TooLarge { value: slot, max: u64::from(u32::MAX) })
             })?)
         };
-        let (service, spec_version) = (ServiceId(group.service), group.spec_version);
-        let (fails_startup_probe, task) =
-            (group.fails_startup_probe, TaskId(tasks.next().unwrap_or_default()));
+        let service = ServiceId(group.service);
+        let spec_version = group.spec_version;
+        let fails_startup_probe = group.fails_startup_probe;
+        let task = TaskId(tasks.next().unwrap_or_default());
         rows.push((
             address,
             TaskEntry {

@@ -64,7 +64,8 @@ mod tests {
 
     #[test]
     fn a_load_report_round_trips_and_implausible_values_do_not() {
-        let (service, window) = (ServiceId(7), Duration::from_secs(5));
+        let service = ServiceId(7);
+        let window = Duration::from_secs(5);
         let canary = Outcomes {
             responses: [1; 14],
             server_errors: 2,
@@ -77,7 +78,8 @@ mod tests {
             longest_silences: [9; 14],
             final_silences: [10; 14],
         };
-        let (total, last_client) = (Comparison { canary, ..Comparison::default() }, "::1".into());
+        let total = Comparison { canary, ..Comparison::default() };
+        let last_client = "::1".into();
         let report = LoadReport {
             cpu: vec![CpuSample { task: TaskId(1), millicores: 500, memory_bytes: Some(1 << 20), window }],
             requests: vec![RequestLoad {

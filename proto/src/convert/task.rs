@@ -247,7 +247,8 @@ pub fn decode_report(node: NodeId, wire: pb::TaskReport) -> Result<Report, Inval
         reason,
         ..
     } = field("status", wire.status)?;
-    let (task, observed) = (field("task_id", wire.task_id)?, field("observed", wire.observed)?);
+    let task = field("task_id", wire.task_id)?;
+    let observed = field("observed", wire.observed)?;
     Ok(Report {
         task,
         node,

@@ -70,7 +70,8 @@ pub fn write_snapshot(state: &State, to: &mut dyn Write) -> io::Result<()> {
         to.put(What::Volumes(Volumes { node: node.to_wire(), names: names.to_wire() }))?;
     }
     for (node, network, address) in snapshot.gateways {
-        let (node, network) = (node.to_wire(), network.to_wire());
+        let node = node.to_wire();
+        let network = network.to_wire();
         to.put(What::Gateway(Gateway { node, network, address: address.to_wire() }))?;
     }
     let mut specs = SpecCache::default();
@@ -189,7 +190,8 @@ macro_rules! records {
                     snapshot.tasks.push(Arc::new(decode_task(wire, spec.clone())?));
                 }
                 What::Request(Request { request, at_ms, answer: response }) => {
-                    let (request, response) = (field("request", request)?, field("answer", response)?);
+                    let request = field("request", request)?;
+                    let response = field("answer", response)?;
                     snapshot.requests.push((request, Timestamp(at_ms), response));
                 }
                 What::Forgotten(Forgotten { index }) => snapshot.forgotten = index,

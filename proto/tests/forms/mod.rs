@@ -138,7 +138,8 @@ fn released_proposal_encodings_stay_readable() {
 
 /// The records of a snapshot, by kind. Order matters only among records of the same kind.
 fn by_kind(snapshot: &[u8]) -> BTreeMap<&'static str, Vec<&[u8]>> {
-    let (mut rest, mut found) = (&snapshot[8..], BTreeMap::<_, Vec<_>>::new());
+    let mut rest = &snapshot[8..];
+    let mut found = BTreeMap::<_, Vec<_>>::new();
     while let Some((length, behind)) = rest.split_first_chunk::<4>() {
         let (record, behind) = behind.split_at(u32::from_le_bytes(*length) as usize);
         found.entry(kind("store.Record", record)).or_default().push(record);
@@ -279,7 +280,8 @@ fn without_steps(part: bytes::Bytes) -> bytes::Bytes {
     let mut part = pb::TablePart::decode(part).expect("it was just encoded");
     if let Some(pb::table_part::What::Section(update)) = &mut part.what {
         for rows in update.rows.iter_mut().chain(&mut update.turned).chain(&mut update.gone) {
-            let (mut address, mut slot) = (0u32, 0u64);
+            let mut address = 0u32;
+            let mut slot = 0u64;
             for step in std::mem::take(&mut rows.address_steps) {
                 address = address.wrapping_add_signed(step);
                 rows.addresses.push(address);
@@ -330,7 +332,8 @@ fn released_session_encodings_stay_readable() {
                 let entries = output.networks.iter_mut().flat_map(|network| &mut network.services);
                 let backends = entries.flat_map(|entry| &mut entry.backends);
                 for backend in backends.chain(output.ports.iter_mut().flat_map(|port| &mut port.backends)) {
-                    (backend.task, backend.network) = (TaskId(0).to_string(), NetworkId(0).to_string());
+                    backend.task = TaskId(0).to_string();
+                    backend.network = NetworkId(0).to_string();
                 }
                 assert_eq!(again, output, "{name} of {version} says something else today");
             }

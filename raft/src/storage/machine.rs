@@ -97,7 +97,8 @@ impl State {
                 Payload::Blank => {}
                 Payload::Normal(command) => {
                     positions.push(position);
-                    let (index, term) = (entry.log_id.index, entry.log_id.leader_id.term);
+                    let index = entry.log_id.index;
+                    let term = entry.log_id.leader_id.term;
                     entries.push(Entry { index, term, bytes: command.0 });
                 }
                 Payload::Membership(new) => membership = Some(StoredMembership::new(applied, new)),
@@ -136,7 +137,8 @@ impl RaftSnapshotBuilder<Types> for Builder {
     async fn build_snapshot(&mut self) -> io::Result<openraft::alias::SnapshotOf<Types, SnapshotFile>> {
         let frozen = self.frozen.get_mut().unwrap_or_else(std::sync::PoisonError::into_inner).take();
         let frozen = frozen.ok_or_else(|| io::Error::other("the snapshot builder was already used"))??;
-        let (meta, snapshots) = (self.meta.clone(), self.snapshots.clone());
+        let meta = self.meta.clone();
+        let snapshots = self.snapshots.clone();
         let file = blocking(move || {
             let mut writer = snapshots.create_waiting_for_space(meta)?;
             frozen.write(&mut writer)?;

@@ -25,7 +25,8 @@ pub fn is_key_wrapped(dir: &Path) -> bool {
 /// # Errors
 /// See [`OpenError`]. The log can still be opened with the same settings.
 pub fn wrap_new_key(config: &Config) -> Result<(), OpenError> {
-    let (path, io) = (&config.dir, |error| OpenError::io(&config.dir, error));
+    let path = &config.dir;
+    let io = |error| OpenError::io(&config.dir, error);
     let wrapping = config.wrapping_key.as_ref().ok_or(OpenError::Config("wrapping_key is not set".into()))?;
     let old = Dir::open(path, Identity { cluster: config.cluster, id: config.id }, Some(wrapping))?;
     if seal::is_wrapped(path)? {

@@ -411,7 +411,8 @@ impl Reader {
         let mut len = [0; 4];
         self.file.read_exact(&mut len).map_err(cut)?;
         let len = u32::from_le_bytes(len);
-        let (last, len) = (len >> 31 == 1, (len & !(1 << 31)) as usize);
+        let last = len >> 31 == 1;
+        let len = (len & !(1 << 31)) as usize;
         if len > CHUNK_BYTES + TAG_BYTES {
             return Err(damaged(&self.path, self.chunks));
         }

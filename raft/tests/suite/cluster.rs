@@ -609,7 +609,9 @@ async fn an_idle_cluster_writes_nothing() {
     };
     // The last committed index and the next segment may still be written at first.
     let last_quorum_at = |id: u64| cluster.log(id).status().quorum_seen_at;
-    let (mut before, mut last, mut beats) = (files(), last_quorum_at(1), 0);
+    let mut before = files();
+    let mut last = last_quorum_at(1);
+    let mut beats = 0;
     eventually("ten heartbeats pass and nothing is written", || {
         if last_quorum_at(1) == last {
             return None;
@@ -675,7 +677,8 @@ async fn nothing_acknowledged_is_lost_in_a_storm() {
             let mut proposals = tokio::task::JoinSet::new();
             for (id, manager) in &cluster.managers {
                 for n in 0..20 {
-                    let (log, command) = (manager.log.clone(), format!("{step}.{round}.{id}.{n}"));
+                    let log = manager.log.clone();
+                    let command = format!("{step}.{round}.{id}.{n}");
                     proposals.spawn(async move {
                         log.propose(command.clone().into()).await.map(|proposed| (proposed.index, command))
                     });

@@ -123,7 +123,8 @@ fn damage(bytes: &mut Vec<u8>, seed: u64) {
         (x ^ (x >> 27)) as usize
     };
     let len = bytes.len().max(1);
-    let (at, other) = (draw(1) % len, draw(2) % len);
+    let at = draw(1) % len;
+    let other = draw(2) % len;
     match seed % 6 {
         0 => bytes[at] ^= 1 << (draw(3) % 8),
         1 => bytes.truncate(at),
@@ -155,7 +156,8 @@ async fn read_or_refused(corpus: &Path) {
     let kinds = |suffix: &str| files.iter().filter(|name| name.to_str().unwrap().ends_with(suffix)).count();
     assert!(kinds(".wal") > 0 && kinds(".snapshot") > 0 && kinds(".key") > 0, "the corpus is incomplete");
 
-    let (mut opened, mut rejected) = (0, 0);
+    let mut opened = 0;
+    let mut rejected = 0;
     // With seed 0, the first file stays undamaged.
     for (number, name) in (0..).zip(&files) {
         for seed in 0..DAMAGES {

@@ -92,8 +92,8 @@ async fn a_new_leader_finds_out_what_the_others_have_in_a_few_exchanges() {
     for log in &logs {
         log.wait(TIMEOUT, |status| status.applied >= index).await.expect("everybody follows");
     }
-    let (streams, bytes) =
-        (counts[1].streams.load(Ordering::Relaxed), counts[1].bytes.load(Ordering::Relaxed));
+    let streams = counts[1].streams.load(Ordering::Relaxed);
+    let bytes = counts[1].bytes.load(Ordering::Relaxed);
     assert!(streams <= 2 * 4, "{streams} streams to two followers");
     assert!(bytes < ENTRIES * ENTRY_BYTES / 10, "{bytes} bytes to followers that had everything");
     for log in logs {

@@ -35,11 +35,13 @@ async fn log_of(config: Config, entries: usize) -> (Network, Log) {
 async fn memory_for_large_entries_is_bounded() {
     let root = tempfile::tempdir().expect("a directory");
     let mut config = Config::new(root.path(), RaftId(1), ClusterTag(7));
-    (config.log_bytes_max, config.segment_bytes) = (LOG_BYTES_MAX, 4 << 20);
+    config.log_bytes_max = LOG_BYTES_MAX;
+    config.segment_bytes = 4 << 20;
     let (network, log) = log_of(config, ENTRIES).await;
     let deadline = Instant::now() + TIMEOUT;
     loop {
-        let (memory, disk) = (log.bytes_in_memory() as u64, size(root.path()));
+        let memory = log.bytes_in_memory() as u64;
+        let disk = size(root.path());
         if memory <= LOG_BYTES_MAX && disk <= 4 * LOG_BYTES_MAX {
             break;
         }
@@ -57,7 +59,8 @@ async fn memory_for_large_entries_is_bounded() {
 async fn an_idle_log_releases_old_entries() {
     let root = tempfile::tempdir().expect("a directory");
     let mut config = Config::new(root.path(), RaftId(1), ClusterTag(7));
-    (config.quiet_after, config.quiet_bytes_max) = (Duration::from_millis(50), 2 << 20);
+    config.quiet_after = Duration::from_millis(50);
+    config.quiet_bytes_max = 2 << 20;
     // Far less than a busy log may hold.
     let (network, log) = log_of(config, 8).await;
     let deadline = Instant::now() + TIMEOUT;

@@ -39,7 +39,8 @@ impl Site {
     }
 
     async fn open_with(&self, config: Config) -> Result<Manager, OpenError> {
-        let (id, journal) = (config.id, Journal::default());
+        let id = config.id;
+        let journal = Journal::default();
         let log = Log::open(config, journal.clone(), self.network.transport(id)).await?;
         self.network.plug(id, log.clone());
         Ok(Manager { log, journal })
@@ -253,8 +254,10 @@ async fn a_log_restored_from_a_backup_continues_and_accepts_new_members() {
 async fn a_log_survives_a_crash_at_every_step_of_replacing_its_key() {
     use rswarm_raft::{WrappingKey, is_key_wrapped, unwrap_key, wrap_new_key};
     type Files = std::collections::BTreeMap<String, Vec<u8>>;
-    let (site, key) = (Site::new(), WrappingKey([1; 32]));
-    let (dir, config) = (site.dir(1), Config { wrapping_key: Some(key.clone()), ..site.config(1) });
+    let site = Site::new();
+    let key = WrappingKey([1; 32]);
+    let dir = site.dir(1);
+    let config = Config { wrapping_key: Some(key.clone()), ..site.config(1) };
     let read = || -> Files {
         let files = std::fs::read_dir(&dir).unwrap().flatten();
         files

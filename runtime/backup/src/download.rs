@@ -47,7 +47,8 @@ pub fn fetch(store: &Store, mut locations: Vec<Location>) -> Result<Vec<FetchedB
             && u64::from(b.blob.offset) <= a.blob.end() + GAP_BYTES_MAX
     };
     let groups = parallel::map(&locations.chunk_by(is_adjacent).collect::<Vec<_>>(), |group| {
-        let (start, end) = (u64::from(group[0].blob.offset), group[group.len() - 1].blob.end());
+        let start = u64::from(group[0].blob.offset);
+        let end = group[group.len() - 1].blob.end();
         let range = store.storage.read_range(&FileKind::Pack.path(group[0].pack), start, end - start)?;
         Ok(group.iter().map(|location| FetchedBlob::extract(*location, start, &range)).collect::<Vec<_>>())
     })?;
@@ -64,7 +65,8 @@ impl TreeCache {
     pub fn read(&mut self, store: &Store, index: &Index, id: Id) -> Result<Vec<u8>> {
         let location = index.locate((BlobKind::Tree, id))?;
         let Location { pack, blob } = location;
-        let (path, offset) = (FileKind::Pack.path(pack), u64::from(blob.offset));
+        let path = FileKind::Pack.path(pack);
+        let offset = u64::from(blob.offset);
         let start = offset - offset % WINDOW_BYTES;
         let end = index.pack_sizes.get(&pack).map_or(0, |size| (start + WINDOW_BYTES).min(*size));
         if blob.end() > end {

@@ -89,7 +89,8 @@ impl Lock {
         let mut lock = Self { store: store.clone(), file: Arc::new(Mutex::new(id)), refresher: None };
         check_conflicts(store, Some(id), exclusive)?;
         let (stop, stopped) = mpsc::channel();
-        let (store, file) = (store.clone(), lock.file.clone());
+        let store = store.clone();
+        let file = lock.file.clone();
         let thread = thread::Builder::new().name("backup-lock".to_owned()).spawn(move || {
             while stopped.recv_timeout(REFRESH_INTERVAL) == Err(RecvTimeoutError::Timeout) {
                 let mut file = file.lock().unwrap_or_else(PoisonError::into_inner);

@@ -79,7 +79,8 @@ pub struct PackBuilder {
 
 impl PackBuilder {
     pub fn add(&mut self, (kind, id): BlobKey, ciphertext: &[u8], uncompressed_length: Option<NonZeroU32>) {
-        let (offset, length) = (self.bytes.len() as u32, ciphertext.len() as u32);
+        let offset = self.bytes.len() as u32;
+        let length = ciphertext.len() as u32;
         self.blobs.push(Blob { id, kind, offset, length, uncompressed_length });
         self.bytes.extend_from_slice(ciphertext);
     }

@@ -88,7 +88,8 @@ impl Pruner<'_> {
     fn find_used(&self, index: &Index, snapshots: &[Id]) -> Result<HashSet<BlobKey>> {
         let mut trees =
             parallel::map(snapshots, |id| Ok(self.store.load::<Snapshot>(FileKind::Snapshot, *id)?.tree))?;
-        let (mut used, mut cache) = (HashSet::new(), TreeCache::default());
+        let mut used = HashSet::new();
+        let mut cache = TreeCache::default();
         while let Some(id) = trees.pop() {
             self.lock.ensure_not_lost()?;
             if used.insert((BlobKind::Tree, id)) {
@@ -148,7 +149,9 @@ impl Pruner<'_> {
     /// Writes replacements for the index files that change, and returns the IDs of the replaced ones.
     fn rewrite_index(&self, index: &Index, is_retained: impl Fn(&Id) -> bool) -> Result<Vec<Id>> {
         let should_merge = index.files.iter().filter(|(_, file)| !file.is_full()).count() > SMALL_FILES_MAX;
-        let (mut seen, mut obsolete, mut replacement) = (HashSet::new(), Vec::new(), IndexFile::default());
+        let mut seen = HashSet::new();
+        let mut obsolete = Vec::new();
+        let mut replacement = IndexFile::default();
         for (id, file) in &index.files {
             let packs = file.packs.iter().filter(|pack| is_retained(&pack.id) && index.is_intact(pack));
             let packs: Vec<_> = packs.filter(|pack| seen.insert(pack.id)).collect();

@@ -77,7 +77,8 @@ struct Reader<'a> {
 
 impl Reader<'_> {
     fn walk(&mut self, root: Id) -> Result<()> {
-        let (store, mut cache) = (self.store, TreeCache::default());
+        let store = self.store;
+        let mut cache = TreeCache::default();
         let mut open = |reader: &mut Self, id, path: Vec<u8>, depth, parent_bytes: usize| {
             let json = reader.with_index(|index| cache.read(store, index, id))?;
             if depth > DEPTH_MAX || parent_bytes + json.len() > OPEN_TREE_BYTES_MAX {
@@ -131,7 +132,8 @@ impl Reader<'_> {
     }
 
     fn flush(&mut self) -> Result<()> {
-        let (store, needed) = (self.store, mem::take(&mut self.needed));
+        let store = self.store;
+        let needed = mem::take(&mut self.needed);
         let blobs = self.with_index(|index| {
             let locations = needed.iter().map(|id| index.locate((BlobKind::Data, *id)));
             download::fetch(store, locations.collect::<Result<_>>()?)
@@ -142,7 +144,8 @@ impl Reader<'_> {
             match step {
                 Step::Entry(entry) => {
                     check_size(self.offset == self.size)?;
-                    (self.offset, self.size) = (0, if entry.is_link { 0 } else { entry.size });
+                    self.offset = 0;
+                    self.size = if entry.is_link { 0 } else { entry.size };
                     (self.sink)(Item::Entry(*entry))?;
                 }
                 Step::Blob(id) => match self.holes.get(&id) {
@@ -155,7 +158,8 @@ impl Reader<'_> {
     }
 
     fn emit(&mut self, id: Id, mut plaintext: Bytes) -> Result<()> {
-        let (length, mut is_hole) = (plaintext.len() as u64, true);
+        let length = plaintext.len() as u64;
+        let mut is_hole = true;
         check_size(self.offset + length <= self.size)?;
         while !plaintext.is_empty() {
             let offset = self.offset;
@@ -181,7 +185,8 @@ impl Reader<'_> {
             if reloads == RELOADS_MAX || !result.as_ref().is_err_and(may_have_moved) {
                 return result;
             }
-            (self.index, reloads) = (None, reloads + 1);
+            self.index = None;
+            reloads += 1;
         }
     }
 }

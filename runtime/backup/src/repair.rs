@@ -15,7 +15,8 @@ use std::collections::HashSet;
 /// available.
 pub fn repair(store: &Store) -> Result<u64> {
     let lock = Lock::shared(store)?;
-    let (index, mut seen) = (Index::load(store)?, HashSet::new());
+    let index = Index::load(store)?;
+    let mut seen = HashSet::new();
     let packs = index.files.iter().flat_map(|(_, file)| &file.packs);
     let packs: Vec<_> = packs.filter(|pack| index.is_intact(pack) && seen.insert(pack.id)).collect();
     let repaired = parallel::map(&packs, |pack| repair_pack(store, &lock, pack))?;

@@ -37,7 +37,8 @@ impl Store {
         let mut plaintext = vec![COMPRESSED_MARKER];
         plaintext.extend(zstd::bulk::compress(&to_json(document)?, COMPRESSION_LEVEL)?);
         let bytes = self.key.encrypt(&plaintext)?;
-        let (id, size) = (Id::of(&bytes), bytes.len() as u64);
+        let id = Id::of(&bytes);
+        let size = bytes.len() as u64;
         let written = self.storage.write(&kind.path(id), bytes.into());
         // A failed write may still have created the file, so remove it. Index files are kept, because another backup
         // may already rely on them.

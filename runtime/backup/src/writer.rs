@@ -132,7 +132,8 @@ impl SnapshotWriter {
             return Ok(());
         }
         let mut parts = entry.path.rsplitn(2, |byte| *byte == b'/');
-        let (name, parent_path) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
+        let name = parts.next().unwrap_or_default();
+        let parent_path = parts.next().unwrap_or_default();
         self.close_until(parent_path)?;
         let parent = self.current_tree();
         if !tree::is_valid_name(name)

@@ -67,7 +67,9 @@ impl<'a> Build<'a> {
         request: &'a pb::BuildStart,
     ) -> Result<Self> {
         let settings = Settings::parse(request, node)?;
-        let (options, mut images, mut configs) = (settings.plan_options(), BTreeMap::new(), BTreeMap::new());
+        let options = settings.plan_options();
+        let mut images = BTreeMap::new();
+        let mut configs = BTreeMap::new();
         let plan = loop {
             match rswarm_dockerfile::plan(&request.dockerfile, &options, &configs) {
                 Ok(PlanOutcome::Complete(plan)) => break plan,
@@ -89,7 +91,8 @@ impl<'a> Build<'a> {
         for warning in &plan.warnings {
             session.send(Output::Warning(diagnostic(warning.lines, warning.message.clone())));
         }
-        let (cache, stages) = (&*builder.cache, plan.stages.iter().map(|_| OnceLock::new()).collect());
+        let cache = &*builder.cache;
+        let stages = plan.stages.iter().map(|_| OnceLock::new()).collect();
         let (contexts, idle_networks) = Default::default();
         let mut build =
             Self { builder, cache, node, session, settings, plan, images, contexts, idle_networks, stages };

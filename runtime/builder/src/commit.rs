@@ -21,7 +21,8 @@ pub fn commit(
     image_holder: &str,
     options: &pb::CommitOptions,
 ) -> Result<pb::BuildResult> {
-    let (store, cache) = (&builder.images, &builder.cache);
+    let store = &builder.images;
+    let cache = &builder.cache;
     let tag = Some(&options.tag).filter(|tag| !tag.is_empty()).map(|tag| parse_tag(tag)).transpose()?;
     let layers = builder.executor.layers(container_id)?;
     let base = BaseImage::lease(

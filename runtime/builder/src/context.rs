@@ -55,7 +55,8 @@ struct ListedFile {
 impl<'a> Context<'a> {
     pub fn list(session: &'a Session, cache: &'a Cache, request: pb::BuildListRequest) -> Result<Self> {
         let uploader = Uploader { session, cache, context: request.context.clone() };
-        let (mut listing, mut budget) = (Listing::default(), EntryBudget::default());
+        let mut listing = Listing::default();
+        let mut budget = EntryBudget::default();
         let is_git = request.git.is_some();
         let receive = || {
             session.request_parts(Request::List(request), &mut |reply| {
@@ -174,7 +175,8 @@ impl Uploader<'_> {
         };
         Progress::track(self.session, name, Lines::default(), |progress| {
             progress.start("");
-            let (mut done_bytes, total) = (0, files.iter().map(|file| file.size).sum());
+            let mut done_bytes = 0;
+            let total = files.iter().map(|file| file.size).sum();
             self.cache.check_space(total)?;
             let mut report = |bytes| {
                 done_bytes += bytes;
@@ -187,7 +189,9 @@ impl Uploader<'_> {
     fn upload_batch(&self, files: &mut [ListedFile], report: &mut dyn FnMut(u64)) -> Result<()> {
         let paths = files.iter().map(|file| file.path.as_bytes().to_vec().into()).collect();
         let request = Request::Files(pb::BuildFilesRequest { context: self.context.clone(), paths });
-        let (temp, mut next, mut partial) = (self.cache.temp_path(), 0, None);
+        let temp = self.cache.temp_path();
+        let mut next = 0;
+        let mut partial = None;
         self.session.request_parts(request, &mut |reply| {
             for chunk in reply.chunks {
                 let requested_file =

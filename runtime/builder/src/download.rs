@@ -214,8 +214,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_restricted_build_cannot_download_from_loopback() {
-        let ((address, server), file) =
-            (serve(&["200 OK\n\nhello"]).await, tempfile::NamedTempFile::new().unwrap());
+        let (address, server) = serve(&["200 OK\n\nhello"]).await;
+        let file = tempfile::NamedTempFile::new().unwrap();
         for host in ["127.0.0.1", "localhost", "[::ffff:127.0.0.1]"] {
             let url = format!("http://{host}:{}/", address.port());
             let error = download(&url, file.path(), None, 5, false, &|_, _| ()).await.unwrap_err();

@@ -28,7 +28,8 @@ pub struct NewImage {
 pub fn export(build: &Build, rootfs: &Rootfs) -> Result<pb::BuildResult> {
     Progress::track(build.session, "export image".into(), Lines::default(), |progress| {
         progress.start("");
-        let (plan, base) = (&build.plan, rootfs.base.as_ref().map(|name| &build.images[name]));
+        let plan = &build.plan;
+        let base = rootfs.base.as_ref().map(|name| &build.images[name]);
         let mut image = NewImage::new(&build.builder.images, base)?;
         image.author = plan.author.clone().or(image.author);
         let options = PackOptions {
@@ -36,7 +37,8 @@ pub fn export(build: &Build, rootfs: &Rootfs) -> Result<pb::BuildResult> {
             modified_max: plan.source_date_epoch,
             ..Default::default()
         };
-        let (session, done_bytes) = (build.session, AtomicU64::new(0));
+        let session = build.session;
+        let done_bytes = AtomicU64::new(0);
         let report = |bytes| {
             progress.report_transfer(done_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes, 0);
             session.check_canceled().map_err(io::Error::other)

@@ -65,7 +65,8 @@ impl BaseImage {
     }
 
     pub fn lease(store: &Store, image: Image) -> Result<Self> {
-        let (document, directories) = (store.config_json(&image)?, store.layer_dirs(&image)?);
+        let document = store.config_json(&image)?;
+        let directories = store.layer_dirs(&image)?;
         let field = |key: &str| document[key].as_str().filter(|text| !text.is_empty()).map(str::to_owned);
         let platform = Platform {
             os: "linux".into(),

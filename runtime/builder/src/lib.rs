@@ -161,7 +161,8 @@ impl Builder {
         image_holder: String,
         options: pb::CommitOptions,
     ) -> BoxFuture<'static, Result<pb::BuildResult>> {
-        let (builder, id) = (self.clone(), container_id.to_owned());
+        let builder = self.clone();
+        let id = container_id.to_owned();
         Box::pin(async move {
             tokio::task::spawn_blocking(move || commit::commit(&builder, &id, &image_holder, &options))
                 .await?

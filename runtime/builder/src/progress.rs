@@ -60,8 +60,10 @@ impl<'a> Progress<'a> {
 
     /// Reports the progress of a transfer, without blocking.
     pub fn report_transfer(&self, done_bytes: u64, total_bytes: u64) {
-        let (mut step, elapsed_us) = (lock(&self.step), self.elapsed_us());
-        (step.done_bytes, step.total_bytes) = (done_bytes, total_bytes);
+        let mut step = lock(&self.step);
+        let elapsed_us = self.elapsed_us();
+        step.done_bytes = done_bytes;
+        step.total_bytes = total_bytes;
         if Duration::from_micros(elapsed_us.saturating_sub(step.elapsed_us)) >= UPDATE_INTERVAL {
             step.elapsed_us = elapsed_us;
             self.session.try_send(Output::Step(step.clone()));

@@ -163,7 +163,8 @@ impl Session {
     }
 
     async fn request(&self, request: Request) -> mpsc::Receiver<pb::BuildReply> {
-        let (id, (sender, receiver)) = (self.next_request.fetch_add(1, Ordering::Relaxed), mpsc::channel(4));
+        let id = self.next_request.fetch_add(1, Ordering::Relaxed);
+        let (sender, receiver) = mpsc::channel(4);
         lock(&self.routes).replies.insert(id, sender);
         self.send_async(Output::Request(pb::BuildRequest { id, kind: Some(request) })).await;
         receiver

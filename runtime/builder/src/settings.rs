@@ -38,8 +38,8 @@ impl<'a> Settings<'a> {
     }
 
     pub fn plan_options(&self) -> Options {
-        let (request, non_empty) =
-            (self.request, |text: &String| Some(text.clone()).filter(|text| !text.is_empty()));
+        let request = self.request;
+        let non_empty = |text: &String| Some(text.clone()).filter(|text| !text.is_empty());
         Options {
             target: non_empty(&request.target),
             args: request.args.clone(),

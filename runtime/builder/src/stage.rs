@@ -57,7 +57,8 @@ pub fn run<'a>(build: &Build<'a>, stage: &Stage) -> Result<Rootfs<'a>> {
     let steps = || first.iter().chain(&stage.steps);
     let prefix = if build.plan.stages.len() > 1 { format!("{} ", stage.name) } else { String::new() };
     // As in Docker, FROM is the first step.
-    let (mut number, count) = (1, 1 + steps().filter(|step| step.operation.is_some()).count());
+    let mut number = 1;
+    let count = 1 + steps().filter(|step| step.operation.is_some()).count();
     for step in steps() {
         let Some(operation) = &step.operation else {
             rootfs.steps.push((step.created_by.clone(), None));
@@ -70,8 +71,8 @@ pub fn run<'a>(build: &Build<'a>, stage: &Stage) -> Result<Rootfs<'a>> {
                 rootfs.directories.len() < LAYERS_MAX,
                 "an image can have at most {LAYERS_MAX} layers: combine some steps"
             );
-            let (definition, no_cache) =
-                (Key::of(operation), stage.no_cache || build.settings.request.no_cache);
+            let definition = Key::of(operation);
+            let no_cache = stage.no_cache || build.settings.request.no_cache;
             let step = StepRun { build, rootfs: &rootfs, progress, title: &step.title, definition, no_cache };
             match operation {
                 Operation::Run(run) => run::run(&step, run),
@@ -128,7 +129,8 @@ impl StepRun<'_, '_> {
 
     /// Why the cache has no result for this step.
     pub fn miss_reason(&self, reads_files: bool) -> &'static str {
-        let (cache, position) = (self.build.cache, self.position_key());
+        let cache = self.build.cache;
+        let position = self.position_key();
         if self.no_cache {
             "--no-cache"
         } else if cache.any(|record| record.keys.contains(&position)) {
@@ -161,7 +163,8 @@ impl<'s, 'a> Files<'s, 'a> {
             Source::Stage(index) => Self::Layers(build.stage(*index)?.clone()),
             Source::Image(name) => {
                 let image = &build.images[name];
-                let (key, directories) = (Key::of(&image.image.layers), image.directories.clone());
+                let key = Key::of(&image.image.layers);
+                let directories = image.directories.clone();
                 let base = Some(name.clone());
                 Self::Layers(Rootfs {
                     base,

@@ -38,7 +38,8 @@ pub async fn probe(path: &Path) -> io::Result<()> {
     // Resolve the path one file system at a time, so that a symlink to a hung mount does not use up a thread of the
     // healthy file system that contains the symlink.
     loop {
-        let (mount, mounts) = (mounts.mount_point_of(&walk.next_path()).to_owned(), mounts.clone());
+        let mount = mounts.mount_point_of(&walk.next_path()).to_owned();
+        let mounts = mounts.clone();
         let pool = mount.to_string_lossy().into_owned();
         match crate::host_path::run(&pool, move || walk.resolve_within(&mount, &mounts)).await?? {
             Some(rest) => walk = rest,
@@ -185,14 +186,16 @@ mod tests {
             symlink(target, path(link)).unwrap();
         }
         for name in ["a/b", "deep/../b", "dev/null", "deep/../deep", "dangling", "loop", "dev/null/x"] {
-            let (ours, kernel) = (probe(&path(name)).await, fs::metadata(path(name)).map(drop));
+            let ours = probe(&path(name)).await;
+            let kernel = fs::metadata(path(name)).map(drop);
             assert_eq!(ours.map_err(|e| e.raw_os_error()), kernel.map_err(|e| e.raw_os_error()), "{name}");
         }
     }
 
     #[tokio::test]
     async fn a_hung_file_system_blocks_few_threads_and_no_other_file_system() {
-        let (server, begun) = (Arc::new(std::sync::RwLock::new(())), Arc::new(AtomicUsize::new(0)));
+        let server = Arc::new(std::sync::RwLock::new(()));
+        let begun = Arc::new(AtomicUsize::new(0));
         let (release, released) = std::sync::mpsc::channel::<()>();
         let (hanging, hangs) = oneshot::channel();
         let held = server.clone();
@@ -203,7 +206,8 @@ mod tests {
         });
         hangs.await.unwrap();
         for _ in 0..50 {
-            let (server, begun) = (server.clone(), begun.clone());
+            let server = server.clone();
+            let begun = begun.clone();
             let work = move || (begun.fetch_add(1, Ordering::Relaxed), server.read().is_ok());
             assert!(tokio::time::timeout(Duration::from_millis(1), run("hung", work)).await.is_err());
         }

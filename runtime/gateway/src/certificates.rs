@@ -258,7 +258,8 @@ mod tests {
 
     #[test]
     fn certificates_are_read_once() {
-        let (certificates, certificate) = (Certificates::default(), certificate(&["a.test"]));
+        let certificates = Certificates::default();
+        let certificate = certificate(&["a.test"]);
         let read = |host_sources: &[Certificate]| {
             certificates.replace(host_sources);
             certificates.find("a.test")
@@ -271,7 +272,8 @@ mod tests {
 
     #[test]
     fn a_corrupt_certificate_hides_no_other() {
-        let (good, other) = (certificate(&["a.test"]), certificate(&["b.test"]));
+        let good = certificate(&["a.test"]);
+        let other = certificate(&["b.test"]);
         let begin = "-----BEGIN PRIVATE KEY-----";
         let (chain, _) = good.pem.split_once(begin).expect("a key");
         let (_, key) = other.pem.split_once(begin).expect("a key");
@@ -310,7 +312,8 @@ mod tests {
 
     #[test]
     fn an_expired_certificate_does_not_shadow_the_wildcard() {
-        let (ended, wildcard) = (valid_until(2020, "a.test"), valid_until(2200, "*.test"));
+        let ended = valid_until(2020, "a.test");
+        let wildcard = valid_until(2200, "*.test");
         for (host_sources, expected) in
             [(vec![ended.1.clone()], &ended.0), (vec![ended.1.clone(), wildcard.1.clone()], &wildcard.0)]
         {
@@ -323,7 +326,8 @@ mod tests {
 
     #[test]
     fn the_certificate_that_expires_last_is_chosen() {
-        let ((_, short), (expected, long)) = (valid_until(2040, "a.test"), valid_until(2041, "a.test"));
+        let (_, short) = valid_until(2040, "a.test");
+        let (expected, long) = valid_until(2041, "a.test");
         for both in [[short.clone(), long.clone()], [long, short]] {
             let certificates = Certificates::default();
             certificates.replace(&both);

@@ -128,7 +128,8 @@ mod tests {
 
     #[tokio::test]
     async fn one_client_cannot_take_all_permits() {
-        let (permits, limiter) = (Arc::new(Semaphore::new(CONNECTIONS_MAX)), ConnectionLimiter::default());
+        let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+        let limiter = ConnectionLimiter::default();
         let try_acquire = |address: &str, is_trusted| {
             let permit = permits.clone().try_acquire_owned().expect("there is room");
             limiter.try_acquire(address.parse().expect("an address"), is_trusted, permit)

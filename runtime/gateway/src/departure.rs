@@ -133,8 +133,8 @@ mod tests {
         let socket =
             TcpStream::connect(listener.local_addr().expect("an address")).await.expect("it listens");
         let (mut server, _) = listener.accept().await.expect("a connection");
-        let (active_tasks, task) =
-            (ActiveTasks::default(), Task { network: 7, address: Ipv4Addr::LOCALHOST });
+        let active_tasks = ActiveTasks::default();
+        let task = Task { network: 7, address: Ipv4Addr::LOCALHOST };
         let services = vec![Service { tasks: vec![task], ..Service::default() }];
         active_tasks.update(&Table { services, ..Table::default() });
         let mut stream = active_tasks.wrap_stream(socket, task);

@@ -101,7 +101,8 @@ impl Gateway {
                 let values = request.headers().get_all(name).iter().chain(stripped);
                 values.map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned()).collect()
             };
-            let (method, query) = (request.method().as_str(), target.query().unwrap_or_default());
+            let method = request.method().as_str();
+            let query = target.query().unwrap_or_default();
             let routed = rswarm_routes::Request::get(connection_info.is_tls, &host, &path);
             let routed = rswarm_routes::Request {
                 query,

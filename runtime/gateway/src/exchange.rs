@@ -128,7 +128,8 @@ impl<'a> Exchange<'a> {
     /// Takes the request and converts it into the upstream request for the task.
     fn upstream_request(&mut self, route: &Route) -> Result<Box<Request<Body>>, EarlyResponse> {
         let mut request = Box::new(std::mem::replace(self.request, Request::new(empty())));
-        let (uri, path) = (request.uri(), if self.path.is_empty() { "/" } else { &self.path });
+        let uri = request.uri();
+        let path = if self.path.is_empty() { "/" } else { &self.path };
         let target = match (uri.path_and_query(), uri.query()) {
             (Some(same), _) if same.as_str().starts_with('/') && same.path() == path => Ok(same.clone()),
             (_, Some(query)) => format!("{path}?{query}").parse::<PathAndQuery>(),

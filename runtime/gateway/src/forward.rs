@@ -131,13 +131,17 @@ impl Gateway {
         delivery: &mut ForwardRequest<'_>,
         attempt: &mut Option<Attempt>,
     ) -> Result<TaskResponse, Failure> {
-        let (target, mut preferred) = (delivery.target, delivery.preferred.take());
+        let target = delivery.target;
+        let mut preferred = delivery.preferred.take();
         let is_retryable = delivery
             .request
             .as_ref()
             .is_some_and(|it| it.body().is_end_stream() && is_idempotent(it.method()));
-        let (mut tried, mut failures, mut unreachable_since) = (Vec::new(), 0, None);
-        let (mut connect_timeout, mut last) = (CONNECT_TIMEOUT[0], Failure::NoTask);
+        let mut tried = Vec::new();
+        let mut failures = 0;
+        let mut unreachable_since = None;
+        let mut connect_timeout = CONNECT_TIMEOUT[0];
+        let mut last = Failure::NoTask;
         self.credit_retry_budget();
         while failures < ATTEMPTS_MAX {
             // Use the latest routing table for retries, because tasks may have been replaced while the request waited.
@@ -217,7 +221,8 @@ impl Gateway {
             if error.error().is_parse() {
                 return Err(Failure::InvalidResponse);
             }
-            (failures, last) = (failures + 1, Failure::NoResponse);
+            failures += 1;
+            last = Failure::NoResponse;
             // Do not charge the retry budget if the service has just scaled to zero, because the failure is not due to
             // overload.
             let is_idle = || {

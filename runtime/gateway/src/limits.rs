@@ -27,7 +27,8 @@ pub(crate) struct InFlight(Arc<Mutex<HashMap<u64, u32>>>, u64);
 impl Limiters {
     /// Applies a rate limit. Returns the delay before the request can proceed, or `Err` with the time to retry after.
     pub(crate) fn admit(&self, key: impl Hash, interval: Duration, burst: u32) -> Result<Duration, Duration> {
-        let (key, now) = (self.hasher.hash_one(key), Instant::now());
+        let key = self.hasher.hash_one(key);
+        let now = Instant::now();
         let mut arrivals = self.arrivals.lock().unwrap_or_else(PoisonError::into_inner);
         if arrivals.len() >= CLIENTS_MAX {
             // Evict idle clients first, then also active clients, so that evictions stay rare even if all are active.
@@ -78,7 +79,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_client_gets_its_burst_and_then_its_rate() {
-        let (limiters, interval) = (Limiters::default(), Duration::from_secs(10));
+        let limiters = Limiters::default();
+        let interval = Duration::from_secs(10);
         let admitted = |client: u32| (0..9).filter(|_| limiters.admit(client, interval, 3).is_ok()).count();
         assert_eq!([admitted(1), admitted(1), admitted(2)], [3, 0, 3]);
         assert_eq!(limiters.admit(1_u32, interval, 3), Err(interval));

@@ -129,9 +129,11 @@ impl Gateway {
                 continue;
             };
             let (assignment, other_runtime) = workers.as_ref().map(Workers::assign).unzip();
-            let (permit, closing) = (Arc::new(permit.with_assignment(assignment)), closing.clone());
+            let permit = Arc::new(permit.with_assignment(assignment));
+            let closing = closing.clone();
             let accepted = AcceptedConnection { address, port, is_tls, server_name: None, permit, closing };
-            let (gateway, acceptor) = (self.clone(), acceptor.clone());
+            let gateway = self.clone();
+            let acceptor = acceptor.clone();
             let Some(runtime) = other_runtime.flatten() else {
                 connections.spawn(gateway.handle_connection(stream, acceptor, accepted));
                 continue;

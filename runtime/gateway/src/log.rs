@@ -137,7 +137,8 @@ impl Line {
         log: Log,
     ) -> Response<LoggedBody> {
         if let Some((service, version)) = served_by {
-            (self.service, self.version) = (service.to_owned(), version);
+            self.service = service.to_owned();
+            self.version = version;
         }
         self.status = response.status().as_u16();
         self.latency_us = started.elapsed().as_micros();

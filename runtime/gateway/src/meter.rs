@@ -73,8 +73,8 @@ impl Gateway {
 
 impl Default for DemandMeter {
     fn default() -> Self {
-        let (counts, now) =
-            (DemandCounts { series: new_series(), ..DemandCounts::default() }, Instant::now());
+        let counts = DemandCounts { series: new_series(), ..DemandCounts::default() };
+        let now = Instant::now();
         Self(Mutex::new(State { counts, created_at: now, active_at: now, is_reported_idle: false }))
     }
 }
@@ -91,7 +91,8 @@ impl DemandMeter {
     fn counts(&self, tasks: &[Task]) -> DemandCounts {
         // Also use the per-task in-flight counts, which include tunnels opened before this meter was created.
         let in_flight_at_tasks: usize = tasks.iter().map(Task::in_flight_requests).sum();
-        let (mut state, now) = (lock(&self.0), Instant::now());
+        let mut state = lock(&self.0);
+        let now = Instant::now();
         let open = state.counts.open.max(in_flight_at_tasks as u64);
         if open > 0 {
             state.active_at = now;
@@ -110,7 +111,8 @@ impl OpenRequest {
 
 impl Drop for OpenRequest {
     fn drop(&mut self) {
-        let (now, mut state) = (Instant::now(), lock(&self.meter.0));
+        let now = Instant::now();
+        let mut state = lock(&self.meter.0);
         state.counts.open -= 1;
         state.active_at = now;
     }

@@ -59,7 +59,8 @@ impl<'a> Origin<'a> {
     ) -> Self {
         let is_from_trusted_proxy = settings.trusts(connection_info.peer);
         if !is_from_trusted_proxy {
-            let (client, is_tls) = (connection_info.peer.to_canonical(), connection_info.is_tls);
+            let client = connection_info.peer.to_canonical();
+            let is_tls = connection_info.is_tls;
             return Self {
                 connection_info,
                 is_from_trusted_proxy,

@@ -122,7 +122,8 @@ mod tests {
     async fn only_the_correct_password_is_accepted() {
         // The hash of `secret`.
         let users = [("ann".to_owned(), "{SHA}5en6G6MezRroT3XKqkdPOmY/BfQ=".to_owned())].into();
-        let (passwords, auth) = (PasswordVerifier::default(), BasicAuth { users, ..BasicAuth::default() });
+        let passwords = PasswordVerifier::default();
+        let auth = BasicAuth { users, ..BasicAuth::default() };
         for _ in 0..2 {
             assert_eq!(passwords.authenticate(&head("ann", "secret"), &auth).await.as_deref(), Some("ann"));
             for (user, password) in [("ann", "Secret"), ("ann", ""), ("bob", "secret")] {
@@ -136,7 +137,8 @@ mod tests {
     async fn a_verified_password_is_cached() {
         let hash = "$2y$04$CCCCCCCCCCCCCCCCCCCCC.4K7lyz.nKATbsiu/RcZjqWyDNnj87qG";
         let users = [("ann".to_owned(), hash.to_owned())].into();
-        let (passwords, auth) = (PasswordVerifier::default(), BasicAuth { users, ..BasicAuth::default() });
+        let passwords = PasswordVerifier::default();
+        let auth = BasicAuth { users, ..BasicAuth::default() };
         let began = Instant::now();
         for _ in 0..1_000 {
             assert_eq!(passwords.authenticate(&head("ann", "secret"), &auth).await.as_deref(), Some("ann"));
@@ -151,9 +153,11 @@ mod tests {
         let users = [("ann", hash("08")), ("bob", hash("04"))];
         let users = users.map(|(user, hash)| (user.to_owned(), hash)).into();
         let auth = Arc::new(BasicAuth { users, ..BasicAuth::default() });
-        let (passwords, mut guesses) = (Arc::new(PasswordVerifier::default()), JoinSet::new());
+        let passwords = Arc::new(PasswordVerifier::default());
+        let mut guesses = JoinSet::new();
         for number in 0..20 {
-            let (passwords, auth) = (passwords.clone(), auth.clone());
+            let passwords = passwords.clone();
+            let auth = auth.clone();
             guesses
                 .spawn(async move { passwords.authenticate(&head("ann", &number.to_string()), &auth).await });
         }

@@ -70,7 +70,8 @@ impl ProxyHeader {
 
     /// Parses a version 2 header. `bytes` must contain at least the fixed part.
     fn parse_v2(bytes: &[u8]) -> Self {
-        let (command, family) = (bytes[12], bytes[13]);
+        let command = bytes[12];
+        let family = bytes[13];
         let length = V2_BYTES_MIN + usize::from(u16::from_be_bytes([bytes[14], bytes[15]]));
         if length > V2_BYTES_MAX || command >> 4 != 2 {
             return Self::Malformed;
@@ -211,7 +212,8 @@ mod tests {
         let client = |text: &str| Some(text.parse::<SocketAddr>().expect("an address"));
         let four = [192, 0, 2, 1, 10, 0, 0, 1, 0x1f, 0x90, 0, 80, 9, 9, 9];
         let mut six = [0; 36];
-        (six[15], six[33]) = (1, 7);
+        six[15] = 1;
+        six[33] = 7;
         for (head, named) in [
             (b"PROXY TCP4 192.0.2.1 10.0.0.1 8080 80\r\n".to_vec(), client("192.0.2.1:8080")),
             (b"PROXY TCP6 ::1 ::2 7 80\r\n".to_vec(), client("[::1]:7")),

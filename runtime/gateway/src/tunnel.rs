@@ -48,7 +48,8 @@ async fn join(
     connection: Option<Arc<ConnectionActivity>>,
     watch: &mut ResponseWatch,
 ) -> Result<()> {
-    let (mut task, mut to_task) = (TokioIo::new(task.await?), Direction::default());
+    let mut task = TokioIo::new(task.await?);
+    let mut to_task = Direction::default();
     // Do not return early if the client's upgrade failed, because the task's connection must still be reset.
     let mut client = client.await.map(TokioIo::new);
     let watch_task = |from_task: &mut Direction| {

@@ -75,7 +75,8 @@ impl ClientBody {
         idle_timeout: Duration,
         expects_continue: bool,
     ) -> (Self, Arc<Upload>) {
-        let (body_requested, sent) = (CancellationToken::new(), CancellationToken::new());
+        let body_requested = CancellationToken::new();
+        let sent = CancellationToken::new();
         let upload = Arc::new(Upload {
             limit: u64::MAX.into(),
             error: OnceLock::new(),
@@ -89,7 +90,8 @@ impl ClientBody {
             let body_requested = upload.body_requested.clone();
             Box::pin(async move { drop(timeout(CONTINUE_TIMEOUT, body_requested.cancelled()).await) }) as _
         });
-        let (body, shared) = (Some(body), upload.clone());
+        let body = Some(body);
+        let shared = upload.clone();
         (
             Self {
                 body,

@@ -248,7 +248,8 @@ fn choose_by_load<'a>(tasks: &'a [Task], number: u64, tried: &[table::Task]) -> 
         let at = number.checked_rem(count as u64)? as usize;
         if tried.is_empty() { tasks.get(at) } else { free.clone().nth(at) }
     };
-    let (one, other) = (at(number)?, at((number >> 32) + 1)?);
+    let one = at(number)?;
+    let other = at((number >> 32) + 1)?;
     Some(if other.in_flight_requests() < one.in_flight_requests() { other } else { one })
 }
 
@@ -386,8 +387,8 @@ mod tests {
             table::Service { name: "web".into(), tasks: tasks.into(), port_overrides, ..Default::default() };
         let view =
             RoutingView::new(&Table { services: vec![service], ..Table::default() }, &RoutingView::default());
-        let (web, target) =
-            (&view.services[0], Target { port: 80, protocol: Default::default(), keeps_host: true });
+        let web = &view.services[0];
+        let target = Target { port: 80, protocol: Default::default(), keeps_host: true };
         let chosen = (0..10).filter_map(|number| web.choose_task_for_target(target, number, &[]));
         let found =
             BTreeMap::from_iter(chosen.map(|task| (task.endpoint, web.target_for_task(task, target).port)));

@@ -124,7 +124,8 @@ impl Gateway {
         limit: Duration,
         delivery: &mut ForwardRequest<'_>,
     ) -> Result<TaskResponse, Failure> {
-        let (queue, queued_at) = (self.queues.queue((service.id, delivery.target.port)), Instant::now());
+        let queue = self.queues.queue((service.id, delivery.target.port));
+        let queued_at = Instant::now();
         let bytes = buffered_bytes(delivery);
         while let Some(remaining) = limit.checked_sub(queued_at.elapsed()) {
             let (Ok(slot), Ok(memory)) =
@@ -164,7 +165,8 @@ impl Gateway {
     }
 
     async fn wait_until_listening(&self, id: u64, delivery: &mut ForwardRequest<'_>) -> Result<(), Failure> {
-        let (started_at, mut time_limit) = (Instant::now(), PROBE_TIMEOUT[0]);
+        let started_at = Instant::now();
+        let mut time_limit = PROBE_TIMEOUT[0];
         loop {
             let changed = self.table_changed.notified();
             let view = self.view();

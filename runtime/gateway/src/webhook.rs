@@ -62,7 +62,8 @@ impl Gateway {
         let reserve = |bytes: usize| {
             self.webhook_bytes.try_acquire_many(bytes as u32).map_err(|_| StatusCode::TOO_MANY_REQUESTS)
         };
-        let (mut bytes, mut permit) = (Vec::new(), reserve(0)?);
+        let mut bytes = Vec::new();
+        let mut permit = reserve(0)?;
         while let Some(frame) = body.frame().await {
             let data = frame.map_err(|_| StatusCode::BAD_REQUEST)?.into_data().unwrap_or_default();
             if bytes.len() + data.len() > WEBHOOK_BYTES_MAX {

@@ -60,7 +60,8 @@ pub(crate) fn current_index() -> usize {
 impl Worker {
     fn start(index: usize) -> io::Result<Self> {
         let runtime = Builder::new_current_thread().enable_all().build()?;
-        let (handle, (running, stopped)) = (runtime.handle().clone(), oneshot::channel());
+        let handle = runtime.handle().clone();
+        let (running, stopped) = oneshot::channel();
         std::thread::Builder::new().name(format!("gateway-{index}")).spawn(move || {
             INDEX.set(index);
             let _ = runtime.block_on(stopped);
@@ -88,7 +89,9 @@ mod tests {
             assert_eq!(index.await.ok(), Some(expected));
             assignment
         };
-        let (_first, second, _third) = (assign(0).await, assign(1).await, assign(2).await);
+        let _first = assign(0).await;
+        let second = assign(1).await;
+        let _third = assign(2).await;
         drop(second);
         assign(1).await;
     }

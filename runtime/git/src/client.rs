@@ -115,7 +115,8 @@ impl Client {
     }
 
     async fn discover(&mut self) -> Result<Advertisement> {
-        let (response, mut server) = (self.transport.discover().await?, Advertisement::default());
+        let response = self.transport.discover().await?;
+        let mut server = Advertisement::default();
         self.for_each_packet(&response, |line| {
             let line = String::from_utf8_lossy(line).replace('\0', " ");
             server.is_version_2 |= line.trim_end() == "version 2";

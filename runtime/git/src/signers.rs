@@ -77,7 +77,8 @@ fn parse_line(line: &str) -> Result<Option<Signer>> {
         _ => bail!("expected `EMAIL [OPTIONS] KEY-TYPE KEY`, with an Ed25519, RSA, P-256 or P-384 key"),
     };
     let key = BASE64_STANDARD.decode(key).ok().filter(|key| take(&mut &key[..]) == Some([kind.as_bytes()]));
-    let (mut after, mut before) = (Timestamp::MIN, Timestamp::MAX);
+    let mut after = Timestamp::MIN;
+    let mut before = Timestamp::MAX;
     for option in split_unquoted(options, &[',']) {
         let (name, value) = option.split_once('=').unwrap_or((option, ""));
         match (name.to_ascii_lowercase().as_str(), value.trim_matches('"')) {
@@ -111,7 +112,8 @@ fn parse_time(text: &str) -> Result<Timestamp> {
 }
 
 fn verify_signature(mut key: &[u8], mut rest: &[u8], mut message: Vec<u8>) -> Option<()> {
-    let ([kind], [algorithm, mut signature]) = (take(&mut key)?, take(&mut rest)?);
+    let [kind] = take(&mut key)?;
+    let [algorithm, mut signature] = take(&mut rest)?;
     if kind == RSA {
         let [e, n] = take(&mut key)?.map(magnitude);
         let parameters = match algorithm {
@@ -122,7 +124,8 @@ fn verify_signature(mut key: &[u8], mut rest: &[u8], mut message: Vec<u8>) -> Op
         return RsaPublicKeyComponents { n, e }.verify(parameters, &message, &pad(signature, n.len())).ok();
     }
     let mut ecdsa = |algorithm: &'static algorithms::EcdsaVerificationAlgorithm, width| {
-        let ([_curve, point], scalars) = (take(&mut key)?, take::<2>(&mut signature)?);
+        let [_curve, point] = take(&mut key)?;
+        let scalars = take::<2>(&mut signature)?;
         Some((UnparsedPublicKey::new(algorithm, point), scalars.map(|it| pad(magnitude(it), width)).concat()))
     };
     let (public, signature) = match kind {

@@ -32,7 +32,8 @@ pub(crate) struct Transport {
 
 impl Transport {
     pub fn new(remote: Remote, reject_host_address: AddressCheck) -> Result<Self> {
-        let (base, mut roots) = (remote.parse_url(&remote.url)?, RootCertStore::empty());
+        let base = remote.parse_url(&remote.url)?;
+        let mut roots = RootCertStore::empty();
         for certificate in CertificateDer::pem_slice_iter(remote.ca_pem.as_bytes()) {
             roots.add(certificate.context("invalid CA file")?).context("invalid CA file")?;
         }
@@ -106,7 +107,8 @@ impl Transport {
     }
 
     async fn read(&self, response: Response<Incoming>, bytes_max: usize) -> Result<Vec<u8>> {
-        let (status, content_type) = (response.status(), header(&response, CONTENT_TYPE));
+        let status = response.status();
+        let content_type = header(&response, CONTENT_TYPE);
         if status.is_success() {
             ensure!(
                 content_type.starts_with("application/x-git-upload-pack-"),

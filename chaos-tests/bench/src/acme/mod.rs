@@ -216,7 +216,10 @@ fn decode_jws_field(body: &[u8], name: &str) -> Value {
 /// The JWK thumbprint of a public key (RFC 7638).
 fn thumbprint(key: &Value) -> String {
     let text = |name: &str| key[name].as_str().unwrap_or_default().to_owned();
-    let (crv, kty, x, y) = (text("crv"), text("kty"), text("x"), text("y"));
+    let crv = text("crv");
+    let kty = text("kty");
+    let x = text("x");
+    let y = text("y");
     let canonical = format!(r#"{{"crv":"{crv}","kty":"{kty}","x":"{x}","y":"{y}"}}"#);
     URL_SAFE_NO_PAD.encode(digest(&SHA256, canonical.as_bytes()))
 }

@@ -38,7 +38,8 @@ impl AcmeServer {
                 let chain = self.sign(payload["csr"].as_str()?)?;
                 let mut state = self.state();
                 let order = state.orders.get_mut(number)?;
-                (order.status, order.chain) = ("valid", chain);
+                order.status = "valid";
+                order.chain = chain;
                 order_json(order, number)
             }
             "order" => order_json(self.state().orders.get(number)?, number),
@@ -58,7 +59,8 @@ impl AcmeServer {
             return Some((429, vec![("retry-after", seconds.to_string())], problem.to_string()));
         }
         let host = payload["identifiers"][0]["value"].as_str()?.to_owned();
-        let (number, order) = (state.orders.len(), Order { host, status: "pending", chain: String::new() });
+        let number = state.orders.len();
+        let order = Order { host, status: "pending", chain: String::new() };
         let body = order_json(&order, number);
         state.orders.push(order);
         Some((201, vec![("location", url(&format!("order/{number}")))], body))

@@ -67,7 +67,8 @@ async fn time_pairs(clients: &mut [Client; 2], list: List, trials: usize) -> Res
     let mut pairs = vec![[0.0; 2]; trials];
     for (trial, pair) in pairs.iter_mut().enumerate() {
         for index in [trial % 2, 1 - trial % 2] {
-            let (client, started_at) = (&mut clients[index], Instant::now());
+            let client = &mut clients[index];
+            let started_at = Instant::now();
             let (count, expected) = match list {
                 List::Services => (client.services(&[]).await?.services.len(), SERVICES),
                 List::Tasks => (client.tasks(Default::default()).await?.tasks.len(), SERVICES * REPLICAS),

@@ -40,7 +40,8 @@ pub async fn run(testbed: &Testbed, workspace: &Workspace, trials: usize) -> Res
         edit(workspace, trial).await?;
         let updated = with_timeout(WAIT_TIMEOUT, async { Ok(time_until_served(&addresses, trial).await) });
         let (command, elapsed) = tokio::try_join!(workspace.rswarm(UP), updated)?;
-        let (seconds, errors) = (elapsed.as_secs_f64(), load.errors());
+        let seconds = elapsed.as_secs_f64();
+        let errors = load.errors();
         log_progress(&format!(
             "build: edit {trial} of {trials} is served after {seconds:.1} s; {} requests, errors: {errors:?}",
             load.records().len()
@@ -79,7 +80,8 @@ async fn edit(workspace: &Workspace, version: usize) -> Result<()> {
 
 /// Waits until a task on each node has responded with this version.
 async fn time_until_served(addresses: &[Ipv4Addr], version: usize) -> Duration {
-    let (started_at, mut nodes) = (Instant::now(), BTreeSet::new());
+    let started_at = Instant::now();
+    let mut nodes = BTreeSet::new();
     while nodes.len() < addresses.len() {
         tokio::time::sleep(POLL_INTERVAL).await;
         for address in addresses {
@@ -93,7 +95,8 @@ async fn time_until_served(addresses: &[Ipv4Addr], version: usize) -> Duration {
 }
 
 async fn get(address: Ipv4Addr) -> Result<String> {
-    let (mut stream, mut response) = (TcpStream::connect((address, PORT)).await?, String::new());
+    let mut stream = TcpStream::connect((address, PORT)).await?;
+    let mut response = String::new();
     stream.write_all(b"GET / HTTP/1.1\r\nHost: bench\r\nConnection: close\r\n\r\n").await?;
     stream.read_to_string(&mut response).await?;
     Ok(response)

@@ -32,7 +32,8 @@ async fn unchanged(workspace: &Workspace, trials: usize) -> Result<Vec<Figure>> 
     workspace.replace_data(5_000, 4_000).await?;
     let mut baseline_times = Samples::default();
     workspace.build_with_buildah(&mut Samples::default()).await?;
-    let (first, mut rswarm_times) = (workspace.build().await?, Samples::default());
+    let first = workspace.build().await?;
+    let mut rswarm_times = Samples::default();
     for _ in 0..trials {
         let rebuild = workspace.build().await?;
         ensure!(rebuild.stdout == first.stdout, "an unchanged build has a new digest");

@@ -37,7 +37,8 @@ impl Workspace {
     /// Creates an empty context, and gives both builders the image `base`.
     pub async fn create(testbed: &Testbed) -> Result<Self> {
         let home = testbed.directory().join("build");
-        let (context, buildah) = (home.join("context"), machine::find_binary("buildah"));
+        let context = home.join("context");
+        let buildah = machine::find_binary("buildah");
         fs::create_dir_all(context.join("data")).context("cannot create the build context")?;
         fs::write(home.join("base.tar"), host_image::archive("base:latest", "sh")?)?;
         let workspace = Self { daemon_pid: testbed.daemon_pid("n1")?, home, context, buildah };

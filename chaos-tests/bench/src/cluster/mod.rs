@@ -55,7 +55,8 @@ pub async fn run(testbed: &Testbed, size: Size, trials: usize) -> Result<Vec<Fig
     for name in testbed.names() {
         drain(testbed, name).await?;
     }
-    let (started_at, mut cpu) = (Instant::now(), CpuSnapshot::take(testbed)?);
+    let started_at = Instant::now();
+    let mut cpu = CpuSnapshot::take(testbed)?;
     let fleet = Fleet::join(testbed, size.nodes).await.context("cannot join the nodes")?;
     let joined = started_at.elapsed().as_secs_f64();
     log_progress(&format!(
@@ -64,10 +65,12 @@ pub async fn run(testbed: &Testbed, size: Size, trials: usize) -> Result<Vec<Fig
         cpu.format_usage(testbed)?
     ));
 
-    let (mut durations, mut probes) = (Samples::default(), Samples::default());
+    let mut durations = Samples::default();
+    let mut probes = Samples::default();
     let [mut memory, mut memory_after, mut removals, mut manager_cpu]: [Samples; 4] = Default::default();
     let network = create_network(testbed, size.tasks).await?;
-    let (before, mut replaced) = (Stability::read(testbed).await?, 0);
+    let before = Stability::read(testbed).await?;
+    let mut replaced = 0;
     let base_mb = resident_mb(testbed)?;
     for number in 1..=trials {
         cpu = CpuSnapshot::take(testbed)?;
@@ -102,7 +105,8 @@ pub async fn run(testbed: &Testbed, size: Size, trials: usize) -> Result<Vec<Fig
         single_sample((memory.percentile(100).unwrap_or_default() - base_mb) * 1e3 / f64::from(size.tasks));
     let [elections, suspected, sessions, replaced] =
         [elections, suspected, sessions, replaced].map(|it| single_sample(it as f64));
-    let (joining, retained) = (single_sample(joined), single_sample(retained_mb));
+    let joining = single_sample(joined);
+    let retained = single_sample(retained_mb);
     Ok(figures([
         ("cluster.join_s", "time to join all nodes, 32 at a time", Median, &joining, "s", ""),
         ("cluster.tasks_running_s", "all tasks created to all running", Median, &durations, "s", "<=10"),
@@ -227,11 +231,13 @@ async fn trial(
         },
         probe(testbed, fleet, number, stopped),
     );
-    let (seconds, (probed, latencies)) = (running?, probes?);
+    let seconds = running?;
+    let (probed, latencies) = probes?;
     log_progress(&cpu.format_usage(testbed)?);
     record_peak_memory(testbed, memory)?;
     // Each trial begins with the same number of services.
-    let (names, removed_at) = (specs.iter().map(|spec| &spec.name).chain(&probed), Instant::now());
+    let names = specs.iter().map(|spec| &spec.name).chain(&probed);
+    let removed_at = Instant::now();
     futures_util::future::try_join_all(names.map(|name| testbed.remove(entry_node, name))).await?;
     Ok(([seconds, removed_at.elapsed().as_secs_f64()], latencies))
 }
@@ -289,8 +295,10 @@ async fn probe(
     mut stop: oneshot::Receiver<()>,
 ) -> Result<(Vec<String>, Samples)> {
     let entry_node = &testbed.managers()[0];
-    let (mut names, mut latencies) = (Vec::new(), Samples::default());
-    let (first, mut slowest) = (Instant::now(), (Duration::ZERO, String::new()));
+    let mut names = Vec::new();
+    let mut latencies = Samples::default();
+    let first = Instant::now();
+    let mut slowest = (Duration::ZERO, String::new());
     while stop.try_recv().is_err_and(|error| error == oneshot::error::TryRecvError::Empty) {
         let name = format!("probe-{number}-{}", names.len());
         let started_at = Instant::now();

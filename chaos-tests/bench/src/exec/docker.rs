@@ -25,7 +25,8 @@ impl Docker {
             return Ok(None);
         };
         let version = String::from_utf8_lossy(&output.stdout).trim().to_owned();
-        let (root, stderr_dir) = (base.join("docker/root"), base.join("docker/errors"));
+        let root = base.join("docker/root");
+        let stderr_dir = base.join("docker/errors");
         program::create_image(&root)?;
         std::fs::create_dir(&stderr_dir)
             .with_context(|| format!("cannot create {}", stderr_dir.display()))?;

@@ -74,7 +74,8 @@ fn start(root: &CStr, program: &CStr) -> Result<()> {
 fn become_container(root: &CStr, program: &CStr) -> isize {
     // SAFETY: the pointers are C strings, or null where the calls allow it.
     unsafe {
-        let (null, current_dir) = (ptr::null::<libc::c_char>(), c".".as_ptr());
+        let null = ptr::null::<libc::c_char>();
+        let current_dir = c".".as_ptr();
         let is_ready = libc::mount(null, c"/".as_ptr(), null, libc::MS_REC | libc::MS_PRIVATE, ptr::null())
             == 0
             && libc::mount(root.as_ptr(), root.as_ptr(), null, libc::MS_BIND, ptr::null()) == 0
@@ -83,7 +84,8 @@ fn become_container(root: &CStr, program: &CStr) -> isize {
             && libc::umount2(current_dir, libc::MNT_DETACH) == 0
             && libc::mount(c"proc".as_ptr(), c"/proc".as_ptr(), c"proc".as_ptr(), 0, ptr::null()) == 0;
         if is_ready {
-            let (args, env) = ([program.as_ptr(), ptr::null()], [ptr::null()]);
+            let args = [program.as_ptr(), ptr::null()];
+            let env = [ptr::null()];
             libc::execve(program.as_ptr(), args.as_ptr(), env.as_ptr());
         }
     }

@@ -186,7 +186,8 @@ impl Testbed {
     }
 
     fn measure(&mut self, trials: usize) -> Result<Vec<Figure>> {
-        let (latency, throughput) = (self.measure_latency(trials)?, self.measure_throughput()?);
+        let latency = self.measure_latency(trials)?;
+        let throughput = self.measure_throughput()?;
         let shims = self.measure_shim_memory()?;
         let kb = Figure::new(
             "exec.shim_private_kb",

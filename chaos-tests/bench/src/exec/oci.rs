@@ -38,7 +38,9 @@ impl OciRuntime {
     pub fn find(name: &'static str, base: &Path, run: &Path, spec: &Value) -> Result<Option<Self>> {
         let Some(path) = find_binary(name) else { return Ok(None) };
         let home = base.join(name);
-        let (state, bundles, root) = (run.join(name), home.join("bundles"), home.join("rootfs"));
+        let state = run.join(name);
+        let bundles = home.join("bundles");
+        let root = home.join("rootfs");
         for directory in [&state, &bundles] {
             fs::create_dir_all(directory)
                 .with_context(|| format!("cannot create {}", directory.display()))?;

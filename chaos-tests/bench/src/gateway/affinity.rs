@@ -15,7 +15,8 @@ impl CpuSplit {
     /// Reserves the first CPU for the proxy. If there is only one, everything shares it.
     pub fn new() -> Result<Self> {
         let all = sched_getaffinity(Pid::from_raw(0)).context("cannot get the CPU affinity")?;
-        let (mut proxy, mut others) = (CpuSet::new(), CpuSet::new());
+        let mut proxy = CpuSet::new();
+        let mut others = CpuSet::new();
         let cpu_ids = (0..CpuSet::count()).filter(|number| all.is_set(*number).unwrap_or(false));
         for (index, number) in cpu_ids.enumerate() {
             if index == 0 { proxy.set(number)? } else { others.set(number)? }

@@ -102,7 +102,8 @@ async fn measure_issuance(testbed: &Testbed, leader: &str, trials: usize) -> Res
     let mut samples = Samples::default();
     let trials = trials.min(ORDERS_MAX);
     for number in 1..=trials {
-        let (name, host) = (format!("bench-certificate-{number}"), format!("certificate-{number}.test"));
+        let name = format!("bench-certificate-{number}");
+        let host = format!("certificate-{number}.test");
         let spec = service_with_route(&name, &host)?;
         let started_at = Instant::now();
         testbed.create(leader, &spec).await?;
@@ -183,7 +184,8 @@ mod tests {
     #[test]
     fn a_probe_succeeds_only_with_a_certificate_from_the_trusted_ca() {
         let acme_server = || AcmeServer::new(Ipv4Addr::LOCALHOST, |_, _| false).expect("an ACME server");
-        let (own, other) = (acme_server(), acme_server());
+        let own = acme_server();
+        let other = acme_server();
         let directory = tempfile::tempdir().expect("a directory");
         let (chain, key) = own.issue(&[HOST]).expect("a certificate");
         std::fs::write(directory.path().join("cert.pem"), chain).expect("the file is written");

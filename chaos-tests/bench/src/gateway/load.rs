@@ -91,7 +91,8 @@ impl Clients {
             clients.spawn(self.clone().run_client(load, ports, progress.clone()));
         }
         tokio::time::sleep(warm_up).await;
-        let (completed, before) = (progress.completed.load(Ordering::Relaxed), cpu_seconds()?);
+        let completed = progress.completed.load(Ordering::Relaxed);
+        let before = cpu_seconds()?;
         tokio::time::sleep(duration).await;
         let completed = progress.completed.load(Ordering::Relaxed) - completed;
         let cpu_seconds = cpu_seconds()? - before;

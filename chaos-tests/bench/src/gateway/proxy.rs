@@ -209,7 +209,9 @@ fn table(fixture: &Fixture) -> Result<Table> {
 
 /// The nginx configuration. It uses a single process, so that all CPU time is attributed to that process.
 fn nginx_config(fixture: &Fixture, ports: Ports) -> String {
-    let (dir, backend, Ports { plain, tls }) = (fixture.directory.display(), fixture.backend, ports);
+    let dir = fixture.directory.display();
+    let backend = fixture.backend;
+    let Ports { plain, tls } = ports;
     let temporary = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"];
     let temporary: String =
         temporary.map(|name| format!("  {name}_temp_path {dir}/nginx-{name};\n")).concat();
@@ -226,7 +228,8 @@ fn nginx_config(fixture: &Fixture, ports: Ports) -> String {
 }
 
 fn traefik_config(fixture: &Fixture) -> serde_json::Value {
-    let (certificate, key) = (fixture.directory.join("cert.pem"), fixture.directory.join("key.pem"));
+    let certificate = fixture.directory.join("cert.pem");
+    let key = fixture.directory.join("key.pem");
     let files = json!({ "certFile": certificate, "keyFile": key });
     let router =
         |entry: &str| json!({ "rule": "PathPrefix(`/`)", "entryPoints": [entry], "service": "backend" });
@@ -247,7 +250,8 @@ fn traefik_config(fixture: &Fixture) -> serde_json::Value {
 
 /// The Caddy configuration, without the admin API and without automatic certificates.
 fn caddy_config(fixture: &Fixture, ports: Ports) -> serde_json::Value {
-    let (certificate, key) = (fixture.directory.join("cert.pem"), fixture.directory.join("key.pem"));
+    let certificate = fixture.directory.join("cert.pem");
+    let key = fixture.directory.join("key.pem");
     let server = |port: SocketAddr| {
         json!({
             "listen": [port.to_string()],

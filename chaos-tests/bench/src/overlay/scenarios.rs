@@ -115,7 +115,8 @@ fn two_cpus() -> Result<Option<[CpuSet; 2]>> {
     let allowed_cpus = sched_getaffinity(Pid::from_raw(0)).context("cannot get the CPU affinity")?;
     let mut cpu_ids = (0..CpuSet::count()).filter(|number| allowed_cpus.is_set(*number).unwrap_or(false));
     let (Some(first), Some(second)) = (cpu_ids.next(), cpu_ids.next()) else { return Ok(None) };
-    let (mut one, mut other) = (CpuSet::new(), CpuSet::new());
+    let mut one = CpuSet::new();
+    let mut other = CpuSet::new();
     one.set(first)?;
     other.set(second)?;
     Ok(Some([one, other]))

@@ -180,7 +180,8 @@ fn set_up_routing(machines: &[Machine; 2]) -> Result<Endpoints> {
     let containers = [topology::new_netns()?, topology::new_netns()?];
     let address = |machine: usize, last| Ipv4Addr::new(10, 10, machine as u8, last);
     for (number, (machine, container)) in machines.iter().zip(&containers).enumerate() {
-        let (local_address, peer_address) = (Some((address(number, 1), 24)), Some((address(number, 2), 24)));
+        let local_address = Some((address(number, 1), 24));
+        let peer_address = Some((address(number, 2), 24));
         topology::connect_veth(
             machine,
             (&machine.netns, "r0", local_address),

@@ -79,10 +79,12 @@ pub fn connect_veth(
     (far, far_name, far_address): (&Netns, &str, Option<(Ipv4Addr, u8)>),
     mtu: u32,
 ) -> Result<()> {
-    let (near, far) = (near.clone(), far.clone());
+    let near = near.clone();
+    let far = far.clone();
     let names = (near_name.to_owned(), far_name.to_owned());
     machine.with_links(async move |_| {
-        let (near_links, far_links) = (Links::open(&near)?, Links::open(&far)?);
+        let near_links = Links::open(&near)?;
+        let far_links = Links::open(&far)?;
         near_links.create_veth(&names.0, mtu, &names.1, &far).await?;
         for (links, name, address) in
             [(&near_links, &names.0, near_address), (&far_links, &names.1, far_address)]

@@ -45,7 +45,8 @@ impl Tunnel {
     pub fn build(machines: &[Machine; 2], underlay: fn(usize) -> Ipv4Addr) -> Result<(Self, Endpoints)> {
         let start = |number: usize| -> Result<TunnelEnd> {
             let end = TunnelEnd::start(&machines[number], number)?;
-            let ([own, _], [_, other]) = (KEYS[number], KEYS[1 - number]);
+            let [own, _] = KEYS[number];
+            let [_, other] = KEYS[1 - number];
             end.configure(&format!(
                 "private_key={own}\nlisten_port={PORT}\npublic_key={other}\nendpoint={}:{PORT}\nallowed_ip={}/24\n",
                 underlay(1 - number),
@@ -56,8 +57,8 @@ impl Tunnel {
         let tunnel = Self([start(0)?, start(1)?]);
         let containers = [topology::new_netns()?, topology::new_netns()?];
         for (number, (machine, container)) in machines.iter().zip(&containers).enumerate() {
-            let (local_address, peer_address) =
-                (Some((address(number, 1), 24)), Some((address(number, 2), 24)));
+            let local_address = Some((address(number, 1), 24));
+            let peer_address = Some((address(number, 2), 24));
             topology::connect_veth(
                 machine,
                 (&machine.netns, "g0", local_address),

@@ -71,8 +71,9 @@ async fn measure(
     let server = Server::start(testbed, entry_node).await?;
     let viewers = Viewers::open(&server, VIEWERS).await?;
     viewers.browse(&server, SETTLE_DELAY).await?;
-    let (before, started_at, ticks) =
-        (CpuSnapshot::now(testbed, entry_node)?, Instant::now(), usage(server.pid()?)?.ticks);
+    let before = CpuSnapshot::now(testbed, entry_node)?;
+    let started_at = Instant::now();
+    let ticks = usage(server.pid()?)?.ticks;
     viewers.browse(&server, duration).await?;
     let with_viewers = before.cpu_fraction(testbed, entry_node)?;
     let ticks = usage(server.pid()?)?.ticks - ticks;
@@ -86,7 +87,8 @@ async fn measure(
     ));
 
     let server = Server::start(testbed, entry_node).await?;
-    let (profile, address) = (testbed.directory().join("browser"), server.address());
+    let profile = testbed.directory().join("browser");
+    let address = server.address();
     let tour = Tour { profile, address, trials, interrupted };
     // The lab, which has the browser's files, stays until the browser has exited.
     let frames = testbed.with_lab(entry_node, move |_, _| tour.run()).await?;

@@ -93,7 +93,8 @@ impl Viewers {
         let (_, login) = server.send(Method::POST, "/enter", "", server.token.clone()).await?;
         let cookie = login.headers().get(SET_COOKIE).context("the login response has no cookie")?.to_str()?;
         let cookie = cookie.split(';').next().unwrap_or_default();
-        let (mut read, mut running) = (Vec::new(), JoinSet::new());
+        let mut read = Vec::new();
+        let mut running = JoinSet::new();
         for _ in 0..count {
             let (sender, mut changes) =
                 server.send(Method::GET, "/changes?tasks=0", cookie, String::new()).await?;

@@ -89,7 +89,9 @@ pub async fn run(testbed: &Testbed, trials: usize) -> Result<Vec<Figure>> {
         for trial in 1..=trials {
             let measure = move || paths.map(|path| traffic::measure(load, path));
             let [published, dnat, host] = tokio::task::spawn_blocking(measure).await?;
-            let (published, dnat, host) = (published?, dnat?, host?);
+            let published = published?;
+            let dnat = dnat?;
+            let host = host?;
             log_progress(&format!(
                 "{load:?}, {trial} of {trials}: published {published:.1}, DNAT {dnat:.1}, host {host:.1} {unit}"
             ));
@@ -110,7 +112,8 @@ pub async fn run(testbed: &Testbed, trials: usize) -> Result<Vec<Figure>> {
 async fn create_dnat_target(node: &Netns) -> Result<Netns> {
     const LINK: &str = "dnat0";
     let target = Netns::anonymous()?;
-    let (node_links, target_links) = (Links::open(node)?, Links::open(&target)?);
+    let node_links = Links::open(node)?;
+    let target_links = Links::open(&target)?;
     let [gateway, server] = VETH_ADDRESSES.map(IpAddr::V4);
     node.set_sysctls(&[("net/ipv4/ip_forward", "1")])?;
     node_links.ensure_veth(LINK, 1500, LINK, &target_links).await?;

@@ -74,7 +74,8 @@ async fn client(load: Load, address: SocketAddr, until: Instant) -> Result<usize
     let mut count = 0;
     match load {
         Load::Bulk => {
-            let (mut stream, mut buffer) = (TcpStream::connect(address).await?, vec![0; CHUNK_BYTES]);
+            let mut stream = TcpStream::connect(address).await?;
+            let mut buffer = vec![0; CHUNK_BYTES];
             stream.write_u8(load as u8).await?;
             while Instant::now() < until {
                 count += stream.read_exact(&mut buffer).await?;

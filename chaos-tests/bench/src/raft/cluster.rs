@@ -103,7 +103,8 @@ impl Cluster {
         let response = self.send_command(leader, &MemberCommand::Propose { writers, window }).await?;
         let mut values = response.into_iter();
         let mut next = || values.next().unwrap_or_default();
-        let (done, failed) = (next() as usize, next() as usize);
+        let done = next() as usize;
+        let failed = next() as usize;
         let per_second = done as f64 / window.measured.as_secs_f64();
         Ok(Outcome { done, failed, per_second, p50_ms: next(), p99_ms: next() })
     }

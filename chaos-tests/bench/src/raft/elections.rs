@@ -24,7 +24,8 @@ pub async fn run(seconds: u64, hogs: usize) -> Result<Vec<Figure>> {
     let first = latest_term(&mut cluster).await?;
     let _hogs = Hogs::start(hogs);
     let writes = write_at_rate(cluster.channels(8).await?, WRITES_PER_SECOND);
-    let (idle, started_at) = (idle_ticks()?, Instant::now());
+    let idle = idle_ticks()?;
+    let started_at = Instant::now();
     let end = started_at + Duration::from_secs(seconds);
     let mut last = first;
     while Instant::now() < end {
@@ -42,7 +43,8 @@ pub async fn run(seconds: u64, hogs: usize) -> Result<Vec<Figure>> {
     let cpus = std::thread::available_parallelism().map_or(1, usize::from) as f64;
     // A tick is a hundredth of a second on every current Linux.
     let busy = 100.0 - (idle_ticks()?.saturating_sub(idle)) as f64 / (spent * cpus);
-    let (records, errors) = (writes.records(), writes.errors());
+    let records = writes.records();
+    let errors = writes.errors();
     drop(writes);
     for (message, count) in errors {
         log_progress(&format!("failed {count} times: {message}"));
@@ -55,8 +57,8 @@ pub async fn run(seconds: u64, hogs: usize) -> Result<Vec<Figure>> {
     let failed = records.iter().filter(|record| !record.ok).count();
     let longest = longest_gap(&records, started_at).context("nothing was written")?;
     let single_sample = |value: f64| -> Samples { [value].into_iter().collect() };
-    let (spurious, longest) =
-        (single_sample((last - first) as f64), single_sample(longest.as_secs_f64() * 1000.0));
+    let spurious = single_sample((last - first) as f64);
+    let longest = single_sample(longest.as_secs_f64() * 1000.0);
     Ok(figures([
         ("raft.elections.spurious", "spurious term changes", Sum, &spurious, "count", "<=0"),
         ("raft.elections.watched_s", "observation time", Max, &single_sample(spent), "s", ""),

@@ -116,7 +116,8 @@ async fn trial(dir: &std::path::Path, results: &mut Measurements) -> Result<()> 
     let joined_at = Instant::now();
     let after = peak_bytes(pid)?;
     tokio::time::sleep(BASELINE_DURATION).await;
-    let (records, errors) = (writes.records(), writes.errors());
+    let records = writes.records();
+    let errors = writes.errors();
     drop(writes);
     for (message, count) in errors {
         log_progress(&format!("failed {count} times: {message}"));

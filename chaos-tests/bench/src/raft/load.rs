@@ -152,7 +152,9 @@ pub async fn fill(log: &Arc<Log>, keys: u64, bytes: usize) -> Result<usize> {
     let next = Arc::new(AtomicU64::new(0));
     let mut running = JoinSet::new();
     for number in 0..FILL_WRITERS {
-        let (log, next, mut rng) = (log.clone(), next.clone(), XorShift::new(number));
+        let log = log.clone();
+        let next = next.clone();
+        let mut rng = XorShift::new(number);
         running.spawn(async move {
             let mut failed = 0;
             loop {
@@ -200,7 +202,8 @@ where
     for number in 0..clients {
         let mut operation = client(number);
         running.spawn(async move {
-            let (mut micros, mut failed) = (Vec::new(), 0);
+            let mut micros = Vec::new();
+            let mut failed = 0;
             loop {
                 let started_at = Instant::now();
                 if started_at >= until {
@@ -218,7 +221,8 @@ where
             }
         });
     }
-    let (mut all, mut failures) = (Vec::new(), 0);
+    let mut all = Vec::new();
+    let mut failures = 0;
     while let Some(finished) = running.join_next().await {
         let (micros, failed) = finished.context("a client task failed")?;
         all.extend(micros);

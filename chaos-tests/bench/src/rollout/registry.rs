@@ -84,7 +84,8 @@ impl Storage {
     /// image's digest.
     fn fill(&mut self, bytes: usize, layers: usize) -> Result<Digest> {
         let program = std::fs::read("/proc/self/exe").context("cannot read the current executable")?;
-        let (mut diff_ids, mut descriptors) = (Vec::new(), Vec::new());
+        let mut diff_ids = Vec::new();
+        let mut descriptors = Vec::new();
         for number in 0..layers {
             let layer_bytes = bytes / layers;
             let mut part: Vec<u8> =
@@ -104,7 +105,8 @@ impl Storage {
             let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::default());
             gzip.write_all(&layer)?;
             let blob = gzip.finish()?;
-            let (digest, size) = (Digest::compute(&blob), blob.len());
+            let digest = Digest::compute(&blob);
+            let size = blob.len();
             descriptors.push(json!({"mediaType": "application/vnd.oci.image.layer.v1.tar+gzip", "digest": digest, "size": size}));
             self.blobs.insert(digest.to_string(), Bytes::from(blob));
         }

@@ -119,7 +119,8 @@ async fn connect(addresses: &[SocketAddr]) -> Result<TcpStream> {
 }
 
 async fn serve_queries(socket: UdpSocket) -> Result<()> {
-    let (socket, permits) = (Arc::new(socket), Arc::new(Semaphore::new(QUERIES_MAX)));
+    let socket = Arc::new(socket);
+    let permits = Arc::new(Semaphore::new(QUERIES_MAX));
     let mut buffer = vec![0; DATAGRAM_BYTES_MAX];
     loop {
         let permit = permits.clone().acquire_owned().await?;
@@ -127,7 +128,8 @@ async fn serve_queries(socket: UdpSocket) -> Result<()> {
             sleep(RETRY_DELAY).await;
             continue;
         };
-        let (socket, query) = (socket.clone(), buffer[..length].to_vec());
+        let socket = socket.clone();
+        let query = buffer[..length].to_vec();
         tokio::spawn(async move {
             match resolve(&query).await {
                 // A lost response is retried by the client.

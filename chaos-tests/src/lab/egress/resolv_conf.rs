@@ -80,7 +80,8 @@ mod tests {
     fn a_missing_symlink_target_is_created_only_in_the_private_directory() {
         let directory = tempfile::tempdir().unwrap();
         let root = directory.path().canonicalize().unwrap();
-        let (etc, run) = (root.join("etc"), root.join("run"));
+        let etc = root.join("etc");
+        let run = root.join("run");
         fs::create_dir(&etc).unwrap();
         fs::create_dir(&run).unwrap();
         symlink("../run/systemd/resolve/stub-resolv.conf", etc.join("stub")).unwrap();

@@ -159,7 +159,8 @@ pub(super) fn existing(base: &Path) -> Result<NamespaceHolder> {
 pub(in crate::lab) fn run(arguments: &[OsString]) -> Result<ExitCode> {
     let [_base] = arguments else { bail!("usage: {HOLDER_COMMAND} BASE") };
     detach_from_caller()?;
-    let (user, group) = (geteuid(), getegid());
+    let user = geteuid();
+    let group = getegid();
     unshare(CloneFlags::CLONE_NEWUSER)
         .map_err(|error| explain_namespace_error("create a user namespace", error))?;
     let map = |file: &str, text: String| fs::write(format!("/proc/self/{file}"), text);

@@ -121,7 +121,8 @@ fn serve(listener: &TcpListener, directory: &Path) -> ! {
             thread::sleep(Duration::from_millis(5));
         }
         open.fetch_add(1, Ordering::Relaxed);
-        let (count, directory) = (Arc::clone(&open), directory.to_path_buf());
+        let count = Arc::clone(&open);
+        let directory = directory.to_path_buf();
         let spawned = thread::Builder::new().spawn(move || {
             if let Some(node) = connect_to_any_node(&directory) {
                 relay(client, node);
@@ -148,7 +149,8 @@ fn connect_to_any_node(directory: &Path) -> Option<TcpStream> {
 /// Copies both ways until both sides have closed.
 fn relay(client: TcpStream, node: TcpStream) {
     let one_way = |from: &TcpStream, to: &TcpStream| {
-        let (mut reader, mut writer) = (from, to);
+        let mut reader = from;
+        let mut writer = to;
         // A side that is reset closes the other.
         let _ = io::copy(&mut reader, &mut writer);
         let _ = to.shutdown(Shutdown::Write);

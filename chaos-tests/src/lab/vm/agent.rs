@@ -135,7 +135,8 @@ impl Stream for UnixStream {
 
 /// Relays data between two connections until both directions are closed.
 pub(super) fn relay(one: impl Stream, other: impl Stream) -> Result<()> {
-    let (mut one_out, mut other_in) = (one.duplicate()?, other.duplicate()?);
+    let mut one_out = one.duplicate()?;
+    let mut other_in = other.duplicate()?;
     let reverse_copy = thread::spawn(move || {
         copy_until_eof(&mut other_in, &mut one_out);
         one_out.close(Shutdown::Write);
@@ -162,7 +163,8 @@ pub(super) fn accept(
 ) -> Result<ExitCode> {
     loop {
         let (stream, _) = listener.accept().context("cannot accept connections")?;
-        let (key, environment) = (key.to_owned(), environment.to_vec());
+        let key = key.to_owned();
+        let environment = environment.to_vec();
         // An error closes only its own connection.
         thread::spawn(move || {
             if let Err(error) = handle_connection(stream, &key, &environment) {
@@ -176,7 +178,8 @@ fn handle_connection(stream: TcpStream, key: &str, environment: &[(OsString, OsS
     stream.set_nodelay(true)?;
     stream.set_read_timeout(Some(HANDSHAKE_TIMEOUT))?;
     // Read byte by byte, because everything after the two lines belongs to the request.
-    let (client_key, request) = (read_line(&stream)?, read_line(&stream)?);
+    let client_key = read_line(&stream)?;
+    let request = read_line(&stream)?;
     ensure!(client_key == key, "the client sent the wrong key");
     stream.set_read_timeout(None)?;
     match serde_json::from_str(&request).context("invalid request")? {
@@ -242,7 +245,8 @@ fn run(stream: &TcpStream, args: &[String], environment: &[(OsString, OsString)]
         let out = out.clone();
         thread::spawn(move || pipe.into_iter().for_each(|pipe| forward_output(kind, pipe.into(), &out)))
     });
-    let (input, mut from) = (child.stdin.take(), stream.try_clone()?);
+    let input = child.stdin.take();
+    let mut from = stream.try_clone()?;
     let exited = Arc::new(Mutex::new(false));
     let has_exited = exited.clone();
     thread::spawn(move || {
@@ -311,7 +315,8 @@ fn forward_input(from: &mut TcpStream, mut input: Option<ChildStdin>) {
 
 /// Connects to a VM's agent, and sends the key and the request.
 pub(super) fn connect(address: Ipv4Addr, key: &str, request: &str, timeout: Duration) -> Result<TcpStream> {
-    let (to, deadline) = (SocketAddr::from((address, PORT)), Instant::now() + timeout);
+    let to = SocketAddr::from((address, PORT));
+    let deadline = Instant::now() + timeout;
     let mut stream = loop {
         let remaining = deadline.saturating_duration_since(Instant::now()).max(RETRY_DELAY);
         match TcpStream::connect_timeout(&to, remaining) {

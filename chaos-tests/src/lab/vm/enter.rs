@@ -32,7 +32,8 @@ pub(in crate::lab) fn run(supervisor: Process, args: Vec<String>) -> Result<Exit
     let stream = send_request(supervisor, &Request::Run(args))?;
     let out = stream.try_clone().context("cannot duplicate a socket")?;
     thread::spawn(move || {
-        let (mut input, mut chunk) = (std::io::stdin(), vec![0; CHUNK_MAX]);
+        let mut input = std::io::stdin();
+        let mut chunk = vec![0; CHUNK_MAX];
         // An empty chunk means EOF.
         while let Ok(length) = input.read(&mut chunk) {
             if send(&out, ChunkKind::Input, &chunk[..length]).is_err() || length == 0 {

@@ -138,7 +138,8 @@ pub(super) fn prepare_lab(directory: &Path, record: &Record) -> Result<()> {
         return debian::prepare_lab(directory, record);
     }
     let kernel = Kernel::find()?;
-    let (path, temp_path) = (image_for(directory, &kernel), directory.join("initramfs.new"));
+    let path = image_for(directory, &kernel);
+    let temp_path = directory.join("initramfs.new");
     if is_newer(&path, &record.program) {
         return Ok(());
     }

@@ -245,7 +245,8 @@ impl Supervisor {
     fn serve(self: Arc<Self>, path: &str, listener: &UnixListener) {
         loop {
             let Ok((stream, _)) = listener.accept() else { return };
-            let (supervisor, path) = (self.clone(), path.to_owned());
+            let supervisor = self.clone();
+            let path = path.to_owned();
             // A client that disconnects or sends an invalid command affects only itself.
             thread::spawn(move || {
                 let result = match path.as_str() {

@@ -83,7 +83,8 @@ impl World {
     /// Lets the leader and the volume's node make progress, if they can reach each other.
     pub(in super::super) fn poll_backup(&mut self) {
         self.schedule(POLL_INTERVAL_MS, Event::Backup);
-        let (state, term) = (self.log.committed_state.clone(), self.log.term);
+        let state = self.log.committed_state.clone();
+        let term = self.log.term;
         let Some((node, generation)) = state.volume(VOLUME).and_then(|it| Some((it.home?, it.generation)))
         else {
             return;
@@ -114,8 +115,10 @@ impl World {
 
     /// There is no timeout, so a container that is never stopped keeps the cluster from converging.
     fn advance_backup(&mut self, state: &State, m: MachineIndex) -> Option<BackupAction> {
-        let (spec, run) = (&state.backup_policy(VOLUME)?.spec, state.backup_run(VOLUME)?);
-        let (id, boot) = (run.id, self.machines[m].boot);
+        let spec = &state.backup_policy(VOLUME)?.spec;
+        let run = state.backup_run(VOLUME)?;
+        let id = run.id;
+        let boot = self.machines[m].boot;
         let stop_writers =
             |stop| (run.stops_writers != stop).then_some(BackupAction::StopWriters { run: id, stop });
         let Some(work) = self.schedules.backup.filter(|work| (work.id, work.boot) == (id, boot)) else {

@@ -15,7 +15,8 @@ const EARLY_MAX_MS: u64 = 50;
 /// An idle cluster of managers that derive cluster time as the daemon does.
 fn cluster(seed: u64, managers: u64, now: u64) -> World {
     let mut world = World::new(seed, Options { faults: false, operations: false, ..Options::default() });
-    (world.faults_stopped, world.clocks) = (true, Some(Rng::new(seed)));
+    world.faults_stopped = true;
+    world.clocks = Some(Rng::new(seed));
     world.bootstrap_with(managers, 0);
     world.run_for(5_000);
     world.power_off_until(now - 10_000);
@@ -64,7 +65,8 @@ impl World {
 
 #[test]
 fn ten_thousand_times_get_one_run_each_despite_kills_pauses_and_clock_steps() {
-    let (mut world, mut rng) = (cluster(1, 3, MIDNIGHT - 9_000), Rng::new(1));
+    let mut world = cluster(1, 3, MIDNIGHT - 9_000);
+    let mut rng = Rng::new(1);
     world.skips_plan_checks = true;
     for number in 0..40 {
         // No node takes these runs, because simulating their containers would take most of the time.
@@ -72,7 +74,8 @@ fn ten_thousand_times_get_one_run_each_despite_kills_pauses_and_clock_steps() {
         job.mode =
             Mode::ReplicatedJob { completions: 1, max_concurrent: 0, deadline: Duration::from_secs(1) };
         Arc::make_mut(&mut job.task).placement.constraints.push("node.role==worker".parse().unwrap());
-        let (schedule, overlap) = (schedule("*/10 * * * * *"), Overlap::Allow);
+        let schedule = schedule("*/10 * * * * *");
+        let overlap = Overlap::Allow;
         world.create_cron_job(CronSpec { schedule, overlap, keep_failed: 0, ..CronSpec::default() }, job);
     }
     for due in (0..250).map(|round| MIDNIGHT + round * 10_000) {

@@ -38,7 +38,8 @@ pub(super) fn read(options: &mut Options<'_>) -> Result<Vec<Middleware>, String>
     let values = VALUE_HEADERS.map(|(option, name)| (name.to_owned(), options.text(option).to_owned()));
     changes.response.extend(values.into_iter().filter(|(_, value)| !value.is_empty()));
     changes.response.extend(parse_hsts(options).map(|value| ("strict-transport-security".to_owned(), value)));
-    let (hosts, cors) = (options.list("allowedhosts"), parse_cors(options)?);
+    let hosts = options.list("allowedhosts");
+    let cors = parse_cors(options)?;
     if options.has_prefix("allow") {
         return Err("an option looks like a misspelled allowedHosts".into());
     }

@@ -130,7 +130,8 @@ pub fn read(labels: &Labels, context: &Context<'_>, shared: &Definitions) -> Lab
     if is_enabled(labels) == Some(false) {
         return LabelRoutes::default();
     }
-    let (mut objects, mut warnings) = (LabelGroups::new(labels), Vec::new());
+    let mut objects = LabelGroups::new(labels);
+    let mut warnings = Vec::new();
     let local_middlewares = objects.parse_middlewares(&mut warnings);
     objects.others.warn("", "this label has no effect", &mut warnings);
     let backend =

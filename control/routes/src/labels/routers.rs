@@ -47,7 +47,8 @@ impl Router {
         let defaults = LabelSettings::default();
         let settings = scope.context.settings.unwrap_or(&defaults);
         let parsed = rule::parse(text);
-        let (priority, tls) = (options.number("priority"), options.flag("tls"));
+        let priority = options.number("priority");
+        let tls = options.flag("tls");
         let is_tls = tls == Ok(Some(true)) || tls != Ok(Some(false)) && options.has_prefix("tls.");
         let tls_options = check_tls_options(options, settings);
         let mut template = Route::new(Rule { host: HostRule::Any, path: PathRule::default() }, 0);
@@ -181,7 +182,8 @@ fn set_backend_and_middlewares(
     } else {
         services::select(service, scope.backends, scope.context).map(|backend| {
             names.extend(backend.middlewares);
-            (route.target, route.cookie) = (backend.target, backend.cookie);
+            route.target = backend.target;
+            route.cookie = backend.cookie;
             backend.uses_new_features
         })
     };

@@ -118,7 +118,8 @@ fn has_variables(text: &str) -> bool {
 
 /// Builds the regular expression for a template. `default` is used for variables without their own expression.
 fn template_to_regex(text: &str, default: &str, end: &str) -> Result<Pattern, String> {
-    let (mut pattern, mut rest) = (String::from("^"), text);
+    let mut pattern = String::from("^");
+    let mut rest = text;
     while let Some((literal, inner)) = rest.split_once('{') {
         let mut depth = 1;
         let close = inner.find(|c: char| {
@@ -169,7 +170,8 @@ fn intersect(left: (Vec<Rule>, bool), right: (Vec<Rule>, bool)) -> (Vec<Rule>, b
     if left.0.len() * right.0.len() > ALTERNATIVES_MAX {
         return (left.0, false);
     }
-    let (mut rules, mut is_exact) = (Vec::new(), left.1 && right.1);
+    let mut rules = Vec::new();
+    let mut is_exact = left.1 && right.1;
     for (one, other) in left.0.iter().flat_map(|one| right.0.iter().map(move |other| (one, other))) {
         is_exact &= one.host == HostRule::Any || other.host == HostRule::Any;
         is_exact &= one.path.path.is_empty() || other.path.path.is_empty();

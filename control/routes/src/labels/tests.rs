@@ -219,7 +219,8 @@ fn middlewares_of_other_services_can_be_used() {
 #[test]
 fn no_service_changes_the_password_of_others() {
     let auth = |hash: &str| labels(&format!("http.middlewares.auth.basicauth.users=ann:{{SHA}}{hash}"));
-    let (first, second) = (auth("x"), auth("y"));
+    let first = auth("x");
+    let second = auth("y");
     assert_eq!(shared_middlewares([&first, &first]), shared_middlewares([&first]));
     assert_eq!(
         shared_middlewares([&first, &second, &second])["auth"],

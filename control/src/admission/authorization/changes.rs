@@ -24,7 +24,8 @@ pub(super) fn authorize(
 }
 
 fn authorize_change(guard: &Guard<'_>, action: Action, change: &mut Change) -> Result<(), Rejection> {
-    let (state, caller) = (guard.state, guard.caller);
+    let state = guard.state;
+    let caller = guard.caller;
     let authorize_name = |name: &str| match caller.role_in(namespace_of(name)) {
         Some(_) => caller.require(action, namespace_of(name)),
         None => Err(Rejection::Denied("the request would change an object in another namespace".into())),

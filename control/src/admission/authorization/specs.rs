@@ -55,7 +55,8 @@ pub(super) fn authorize_scale(
     replicas: Option<u32>,
 ) -> Result<(), Rejection> {
     [&service.spec, service.desired_spec()].into_iter().try_for_each(|spec| {
-        let (before, mut spec) = (ServiceSpec { mode: service.peak_mode(), ..spec.clone() }, spec.clone());
+        let before = ServiceSpec { mode: service.peak_mode(), ..spec.clone() };
+        let mut spec = spec.clone();
         if let Some(replicas) = replicas {
             spec.mode.resize(replicas);
         }
@@ -135,7 +136,8 @@ fn check_priority(
     spec: &ServiceSpec,
     before: Option<&ServiceSpec>,
 ) -> Result<(), Rejection> {
-    let (priority, namespace) = (spec.priority(), namespace_of(&spec.name));
+    let priority = spec.priority();
+    let namespace = namespace_of(&spec.name);
     let previous = before.filter(|before| priority <= before.priority());
     if previous.is_some_and(|before| !could_preempt_more(before, spec)) {
         return Ok(());
@@ -161,8 +163,10 @@ fn check_priority(
 
 /// Whether a service could preempt more tasks with the new `spec` than with its previous spec, `before`.
 fn could_preempt_more(before: &ServiceSpec, spec: &ServiceSpec) -> bool {
-    let (old, new) = (&before.task.resources, &spec.task.resources);
-    let (current, requested) = (before.task.total_reservations(), spec.task.total_reservations());
+    let old = &before.task.resources;
+    let new = &spec.task.resources;
+    let current = before.task.total_reservations();
+    let requested = spec.task.total_reservations();
     let submitted = |spec: &ServiceSpec| {
         let task = &spec.as_submitted().task;
         (task.resources.clone(), Vec::from_iter(task.containers.iter().map(|it| (it.role, it.resources))))

@@ -66,7 +66,8 @@ pub(super) fn may_be_equal(one: &str, other: &str) -> bool {
     fn prefix_and_suffix(name: &str) -> Option<(&str, &str)> {
         Some((name.split_once("{{")?.0, name.rsplit_once("}}")?.1))
     }
-    let (one, other) = (QualifiedName::parse(one), QualifiedName::parse(other));
+    let one = QualifiedName::parse(one);
+    let other = QualifiedName::parse(other);
     let matches_pattern =
         |name: &str, (start, end): (&str, &str)| name.starts_with(start) && name.ends_with(end);
     one.namespace == other.namespace

@@ -65,7 +65,8 @@ pub(super) fn extract_adopted(
         Some((*release, *release.adopted.get(&object)?))
     };
     let is_declared = |name: &str| set.services.iter().any(|it| it.spec.name == name);
-    let (mut adopted, mut unrestored) = (Vec::new(), BTreeSet::new());
+    let mut adopted = Vec::new();
+    let mut unrestored = BTreeSet::new();
     for content in &removable.contents {
         let is_same = |it: &&ContentSpec| (it.kind, &it.name) == (content.kind, &content.name);
         if let Some((release, _)) = adoption(content.kind.word(), &content.name)
@@ -142,12 +143,14 @@ impl AdoptedObject {
             }
             Self::CronJob(cron) => {
                 let Some(cron) = state.cron_job(&cron.name) else { return Ok(Vec::new()) };
-                let (spec, mut job) = (Box::new(cron.spec.clone()), Box::new(cron.job.clone()));
+                let spec = Box::new(cron.spec.clone());
+                let mut job = Box::new(cron.job.clone());
                 job.labels.remove(STACK_LABEL);
                 return Ok(vec![Change::PutCronJob { version: cron.version, spec, job, declaration: None }]);
             }
             Self::Backup(policy) => {
-                let (volume, version) = (policy.volume.clone(), policy.version);
+                let volume = policy.volume.clone();
+                let version = policy.version;
                 let policy =
                     Some(Box::new(BackupPolicy { declaration: None, ..BackupPolicy::clone(policy) }));
                 return Ok(vec![Change::SetBackupPolicy { volume, version, policy }]);

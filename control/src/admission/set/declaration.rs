@@ -44,7 +44,8 @@ pub(super) fn renews_anonymous_volumes(set: &DeclaredSet, service: &str) -> bool
 }
 
 pub(super) fn new_declaration(set: &DeclaredSet, fields: &BTreeSet<String>) -> Declaration {
-    let (owner, origin) = (set.owner.clone(), set.origin.clone());
+    let owner = set.owner.clone();
+    let origin = set.origin.clone();
     Declaration { owner, origin, fields: fields.clone(), abandoned: false, compose: None }
 }
 

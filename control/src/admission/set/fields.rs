@@ -90,7 +90,8 @@ const FIELDS: &[(&str, CopyFieldFn)] = &[
     ("tolerations", take!(task placement.tolerations)),
     ("affinities", take!(task placement.affinities)),
     ("preferences", |from, into| {
-        let (from, into) = (&from.task.placement, &mut Arc::make_mut(&mut into.task).placement);
+        let from = &from.task.placement;
+        let into = &mut Arc::make_mut(&mut into.task).placement;
         into.preferences.clone_from(&from.preferences);
         into.skew_limits.clone_from(&from.skew_limits);
     }),

@@ -25,7 +25,8 @@ pub(super) fn record(
     let changed = object_outcomes(before, after, set).into_iter().filter(|it| it.change != Done::Unchanged);
     let changes =
         changed.map(|it| (format!("{} {}", it.kind, it.name), it.change.word().to_owned())).collect();
-    let (declared_count, adoption) = (set.services.len(), super::adoption::record_adopted(before, set));
+    let declared_count = set.services.len();
+    let adoption = super::adoption::record_adopted(before, set);
     // Clear the one-time deploy options, so that a rollback to this release keeps anonymous volumes and restarts only
     // what differs.
     let mut set = DeclaredSet {
@@ -75,7 +76,8 @@ pub(super) fn record(
         } else {
             Default::default()
         };
-    let (author, reason) = (String::new(), String::new());
+    let author = String::new();
+    let reason = String::new();
     Release {
         number,
         at: now,
@@ -263,12 +265,17 @@ fn pin_versions(state: &State, declared: &BTreeSet<(ContentKind, String)>, spec:
             continue;
         };
         if declared.contains(&(kind, content.name.clone())) {
-            (file.content, file.version, file.payload) = (ContentId::default(), 0, PayloadId::default());
+            file.content = ContentId::default();
+            file.version = 0;
+            file.payload = PayloadId::default();
             file.name.clone_from(&content.name);
         } else if file.version == 0 {
             let (version, current) = content.current_version();
-            (file.content, file.version, file.payload) = (content.id, version, current.payload);
-            (file.name, file.template) = (content.name.clone(), content.template);
+            file.content = content.id;
+            file.version = version;
+            file.payload = current.payload;
+            file.name = content.name.clone();
+            file.template = content.template;
         }
     }
 }

@@ -34,19 +34,22 @@ pub fn object_outcomes(before: &State, after: &State, set: &DeclaredSet) -> Vec<
         Some(_) => Done::Updated,
     };
     let networks = set.networks.iter().filter_map(|network| {
-        let (now, previous) = (after.network_by_name(&network.name)?, before.network_by_name(&network.name));
+        let now = after.network_by_name(&network.name)?;
+        let previous = before.network_by_name(&network.name);
         let done = done(previous.map(|previous| previous.meta), now.meta);
         Some(ObjectOutcome::new("network", &now.name, now.id, done))
     });
     let contents = set.contents.iter().filter_map(|content| {
         let find_content = |state: &State| state.content_by_name(content.kind, &content.name).cloned();
-        let (now, previous) = (find_content(after)?, find_content(before));
+        let now = find_content(after)?;
+        let previous = find_content(before);
         let done = done(previous.map(|previous| previous.meta), now.meta);
         Some(ObjectOutcome::new(content.kind.word(), &now.name, now.id, done))
     });
     let services = set.services.iter().filter_map(|service| {
         let name = &service.spec.name;
-        let (now, previous) = (after.service_by_name(name)?, before.service_by_name(name));
+        let now = after.service_by_name(name)?;
+        let previous = before.service_by_name(name);
         let done = match previous {
             None => Done::Created,
             Some(previous)
@@ -112,7 +115,8 @@ fn scheduled_outcomes(
             [old, new] => Some(if old == new { Done::Unchanged } else { Done::Updated }),
         }
     }
-    let (states, mut outcomes) = ([before, after], Vec::new());
+    let states = [before, after];
+    let mut outcomes = Vec::new();
     let removed = owned.cron_jobs.iter().filter(|it| after.cron_job(&it.name).is_none());
     for name in set.cron_jobs.keys().chain(removed.clone().map(|it| &it.name)) {
         let change = compare(states.map(|state| {

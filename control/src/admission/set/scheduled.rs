@@ -42,7 +42,8 @@ pub(super) fn declare_cron_job(
     declared: &DeclaredService,
     spec: &CronSpec,
 ) -> Changes {
-    let (mut job, fields) = (declared.spec.clone(), &declared.fields);
+    let mut job = declared.spec.clone();
+    let fields = &declared.fields;
     let existing = state.cron_job(&job.name);
     let last = existing.and_then(|existing| existing.declaration.as_ref());
     let declaration = Declaration {

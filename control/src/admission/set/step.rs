@@ -288,7 +288,8 @@ fn declare_content(
     let is_repeated = !is_manifest_write
         && !options.restores_secrets
         && last.is_some_and(|it| bytes(it.payload) == bytes(spec.payload));
-    let (id, payload) = (content.id.to_string(), Some(spec.payload).filter(|_| !is_repeated));
+    let id = content.id.to_string();
+    let payload = Some(spec.payload).filter(|_| !is_repeated);
     let (mut changes, _) = content::update(state, spec.kind, &id, None, Some(&spec.labels), payload)?;
     push_declaration(&mut changes, Object::Content(content.id), content.declaration.as_ref(), declaration);
     Ok(changes)
@@ -300,7 +301,8 @@ fn declare_service(
     declared: &DeclaredService,
     now: Timestamp,
 ) -> Result<Vec<Change>, Rejection> {
-    let (set, DeclaredService { spec, fields, networks }) = (context.set, declared);
+    let set = context.set;
+    let DeclaredService { spec, fields, networks } = declared;
     let existing = state.service_by_name(&spec.name);
     let declaration = Declaration {
         compose: compose_project(
@@ -369,8 +371,10 @@ fn declare_service(
     if changes.is_empty()
         && service.endpoint.all_vips().any(|(_, vip)| context.static_addresses.contains(vip))
     {
-        let (spec, endpoint) = (Box::new(service.spec.clone()), service.endpoint.clone());
-        let (version, author) = (service.meta.version, String::new());
+        let spec = Box::new(service.spec.clone());
+        let endpoint = service.endpoint.clone();
+        let version = service.meta.version;
+        let author = String::new();
         changes.push(Change::UpdateService {
             service: service.id,
             version,

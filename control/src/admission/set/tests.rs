@@ -56,9 +56,10 @@ fn a_set_is_one_entry_whose_objects_refer_to_each_other() {
     let output = apply(&mut testbed, &set).expect("it is admitted");
     assert_eq!(output, ["network shop_back created", "service shop_db created", "service shop_web created"]);
     assert_eq!(testbed.state.applied_index(), index + 1);
-    let (network, db) =
-        (testbed.state.network_by_name("shop_back"), testbed.state.service_by_name("shop_db"));
-    let (network, db) = (network.expect("it exists").id, db.expect("it exists"));
+    let network = testbed.state.network_by_name("shop_back");
+    let db = testbed.state.service_by_name("shop_db");
+    let network = network.expect("it exists").id;
+    let db = db.expect("it exists");
     assert_eq!(db.spec.task.networks, [network]);
     assert!(db.spec.endpoint.aliases[&network].contains("db"));
     let again = DeclaredSet { origin: "3f2a91c".into(), ..set };

@@ -139,11 +139,13 @@ pub(super) fn apply_action(
         }
         SyncAction::Update { spec, secrets } => settings::configure(state, &mut sync, spec, secrets)?,
         SyncAction::Pause(duration) => {
-            (sync.paused, sync.resume_at) = (true, duration.map(|it| now.after(it)));
+            sync.paused = true;
+            sync.resume_at = duration.map(|it| now.after(it));
             sync.stacks.values_mut().for_each(|stack| stack.clear_progress());
         }
         SyncAction::Resume => {
-            (sync.paused, sync.resume_at) = (false, None);
+            sync.paused = false;
+            sync.resume_at = None;
             for stack in sync.stacks.values_mut().filter(|stack| stack.paused) {
                 stack.paused = false;
                 stack.set_state("", SyncState::Waiting, "syncing was resumed".into(), now);

@@ -125,7 +125,8 @@ fn last_index_of_commit(sync: &GitSync, to: &str) -> Result<u64, Rejection> {
         position.filter(|at| sync.history.iter().all(|it| !matches(&it.id) || it.id == sync.history[*at].id));
     let position = unique.ok_or_else(|| {
         let latest: Vec<_> = sync.history.iter().rev().take(10).map(|it| short_commit(&it.id)).collect();
-        let (to, latest) = (sanitize_for_display(to), latest.join(", "));
+        let to = sanitize_for_display(to);
+        let latest = latest.join(", ");
         Rejection::NotFound(format!(
             "`{to}` does not identify a commit that the sync has read; the latest are: {latest}"
         ))

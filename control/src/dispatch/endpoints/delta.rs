@@ -145,7 +145,8 @@ pub fn is_published(state: &State) -> bool {
 /// Whether the cluster-wide inputs to routing are unchanged, so that unchanged services keep the same HTTP routes.
 fn has_same_routing(before: &State, after: &State) -> bool {
     let same_settings = before.cluster().zip(after.cluster()).is_some_and(|(before, after)| {
-        let (before, after) = (&before.settings, &after.settings);
+        let before = &before.settings;
+        let after = &after.settings;
         (before.http_labels, &before.http) == (after.http_labels, &after.http)
     });
     same_settings && before.http_references().eq(after.http_references())
@@ -213,7 +214,8 @@ pub fn deltas_between(before: &State, after: &State) -> BTreeMap<DirectoryPart, 
 
     for change in before.node_map().diff(after.node_map()) {
         let (old, new) = before_and_after(change);
-        let (old_entry, new_entry) = (old.map(|node| node_entry(node)), new.map(|node| node_entry(node)));
+        let old_entry = old.map(|node| node_entry(node));
+        let new_entry = new.map(|node| node_entry(node));
         if old_entry == new_entry {
             continue;
         }
@@ -274,7 +276,8 @@ pub fn deltas_between(before: &State, after: &State) -> BTreeMap<DirectoryPart, 
     for (id, address) in addresses {
         // This lookup should always succeed, because a network exists as long as any task has an address on it.
         let Some(network) = after.network(id).or_else(|| before.network(id)) else { continue };
-        let (previous, current) = (address_owner(before, id, address), address_owner(after, id, address));
+        let previous = address_owner(before, id, address);
+        let current = address_owner(after, id, address);
         let key = (network.vni, address);
         sections.record_change(
             DirectoryPart::Network(id),
@@ -413,7 +416,8 @@ fn address_owner(state: &State, network: NetworkId, address: Ipv4Addr) -> Option
     let task = match state.address_owner(network, address)? {
         Owner::Task(task) => state.task(task)?,
         Owner::Gateway(node) => {
-            let (slot, node) = (Slot::Node(node), state.node(node)?.meta.number);
+            let slot = Slot::Node(node);
+            let node = state.node(node)?.meta.number;
             let row = TaskEntry {
                 service: GATEWAY_SERVICE_ID,
                 slot,
@@ -490,7 +494,8 @@ fn node_entry(node: &Node) -> NodeEntry {
 }
 
 fn service_access(state: &State, service: &Service, part: DirectoryPart) -> Option<ServiceAccess> {
-    let (endpoint, spec) = (&service.endpoint, &service.spec.endpoint);
+    let endpoint = &service.endpoint;
+    let spec = &service.spec.endpoint;
     let base = ServiceAccess {
         name: service.spec.name.clone(),
         aliases: BTreeSet::new(),

@@ -211,7 +211,8 @@ impl EndpointDirectory {
             })
             .collect();
         let reached = self.exposed_services(local_node);
-        let (ports, routed) = (published_ports(&reached, local_node), routed_services(&reached));
+        let ports = published_ports(&reached, local_node);
+        let routed = routed_services(&reached);
         let referenced_nodes: BTreeSet<NodeId> = networks
             .values()
             .flat_map(|table| table.routes.values().map(|route| route.node))
@@ -335,7 +336,8 @@ impl EndpointDirectory {
         rows: impl Iterator<Item = &'a (NetworkAddress, TaskEntry)>,
         local_node: NodeId,
     ) -> Vec<(u32, Backend)> {
-        let (mut responsive, mut suspect) = (Vec::new(), Vec::new());
+        let mut responsive = Vec::new();
+        let mut suspect = Vec::new();
         for ((vni, address), row) in rows {
             let Some(node_entry) = self.nodes.get(&row.node) else { continue };
             let backend = (

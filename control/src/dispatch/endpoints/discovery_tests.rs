@@ -33,7 +33,8 @@ fn named_endpoints_keep_their_own_virtual_ips_and_can_be_shared() {
         table.services.iter().flat_map(|it| it.named.iter().map(|it| it.vip).chain([it.vip])).flatten();
     assert_eq!(BTreeSet::from_iter(vips.chain(table.routes.keys().copied())).len(), 7);
 
-    let (before, tasks) = (testbed.state.service(id).expect("it exists").clone(), testbed.tasks(id));
+    let before = testbed.state.service(id).expect("it exists").clone();
+    let tasks = testbed.tasks(id);
     let mut update = |endpoints: &[&str]| {
         let spec = ServiceSpec { endpoint: named("web", endpoints).endpoint, ..before.spec.clone() };
         testbed.message(&Request::UpdateService {

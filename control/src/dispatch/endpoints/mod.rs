@@ -222,7 +222,8 @@ pub fn table_for_node(state: &State, node: NodeId) -> EndpointTable {
 /// when the managers lose contact with the node. If all tasks are on suspect nodes, they are used anyway rather than
 /// refusing the connection.
 pub fn routable_tasks<'a>(state: &'a State, service: &Service, from: NodeId) -> Vec<&'a Arc<Task>> {
-    let (mut responsive, mut suspect) = (Vec::new(), Vec::new());
+    let mut responsive = Vec::new();
+    let mut suspect = Vec::new();
     for task in state.tasks_of(service.id) {
         let Some(node) = task.node.and_then(|node| state.node(node)) else { continue };
         if !task.is_serving() || !task.is_wanted() {
@@ -397,7 +398,8 @@ mod tests {
             let backends: Vec<Ipv4Addr> = entry.backends.iter().map(|backend| backend.address).collect();
             (backends, entry.draining.clone())
         };
-        let (address, its) = (one.addresses[0].1, other.addresses[0].1);
+        let address = one.addresses[0].1;
+        let its = other.addresses[0].1;
         let mut both = vec![address, its];
         both.sort();
         assert_eq!(reported(Health::Healthy, None), (both.clone(), vec![]));
@@ -416,7 +418,8 @@ mod tests {
             let mut spec = testbed.state.service(service).expect("it is there").spec.clone();
             let names = names.iter().map(ToString::to_string).collect();
             spec.endpoint.aliases = BTreeMap::from([(network, names)]);
-            let (name, networks) = ("web".to_owned(), Vec::new());
+            let name = "web".to_owned();
+            let networks = Vec::new();
             let report =
                 testbed.message(&Request::UpdateService { service: name, version: None, spec, networks });
             testbed.tick();

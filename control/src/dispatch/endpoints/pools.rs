@@ -41,7 +41,8 @@ pub(super) fn backend_tasks<'a>(
 ) -> Option<(TaskEntries, BTreeMap<Ipv4Addr, Cow<'a, TaskSubset>>)> {
     let frontend = &find_frontend(&access.named)?.endpoint;
     let is_member = |it: &&NamedEndpoint| it.name() == frontend.name();
-    let (mut tasks, mut subsets) = (Vec::new(), BTreeMap::new());
+    let mut tasks = Vec::new();
+    let mut subsets = BTreeMap::new();
     for (id, service) in section.services.iter().filter(|(_, it)| same_namespace(&it.name, &access.name)) {
         let Some(common) = service.named.iter().map(|it| &it.endpoint).find(is_member) else { continue };
         for &(key, row) in rows.get(id).into_iter().flatten() {

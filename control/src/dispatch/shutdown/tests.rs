@@ -77,7 +77,9 @@ fn an_evicted_task_is_replaced_elsewhere_whatever_its_restart_policy() {
 #[test]
 fn a_task_with_a_local_volume_waits_until_its_node_has_booted() {
     let mut testbed = two_nodes();
-    let (source, target, volume) = ("data".to_owned(), "/data".to_owned(), VolumeSpec::default());
+    let source = "data".to_owned();
+    let target = "/data".to_owned();
+    let volume = VolumeSpec::default();
     let mount = Mount::Volume {
         source,
         target,

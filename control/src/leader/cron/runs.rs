@@ -83,7 +83,8 @@ pub(super) fn start_queued(builder: &mut PlanBuilder, job: &CronJob, now: WallTi
             late @ ..120 => format!("started {late} seconds late"),
             late => format!("started {} minutes late", late / 60),
         };
-        let (number, run) = (state.next_number(), CronRun { started_at: Some(now), message, ..run.clone() });
+        let number = state.next_number();
+        let run = CronRun { started_at: Some(now), message, ..run.clone() };
         builder.propose(Change::StartCronRun { name: job.name.clone(), number, run });
         guard_template(builder, job, ServiceId::mint(builder.state().id_seed(), number));
         *starts_left -= 1;
@@ -121,7 +122,8 @@ fn set_spec(service: &Service, spec: ServiceSpec) -> Change {
 /// Removes the services of finished runs that exceed the history limits, and clears references to services that no
 /// longer exist.
 pub(super) fn prune(builder: &mut PlanBuilder, job: &CronJob, now: WallTime) {
-    let (mut successful, mut failed) = (job.spec.keep_successful, job.spec.keep_failed);
+    let mut successful = job.spec.keep_successful;
+    let mut failed = job.spec.keep_failed;
     for run in job.history.iter().rev().filter(|run| !run.is_active()) {
         let Some(id) = run.service else { continue };
         let service = builder.state().service(id).cloned();

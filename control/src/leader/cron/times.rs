@@ -25,7 +25,8 @@ pub(super) fn forget_removed(builder: &mut PlanBuilder) {
 /// Recomputes the next run time if it is unset, disagrees with this leader's time zone database, or came from a clock
 /// that was far ahead.
 pub(super) fn correct_next_run_time(builder: &mut PlanBuilder, job: &CronJob, now: WallTime) {
-    let (schedule, times) = (&job.spec.schedule, [job.created_at, job.next.unwrap_or_default()]);
+    let schedule = &job.spec.schedule;
+    let times = [job.created_at, job.next.unwrap_or_default()];
     let checked = &mut builder.caches.get_or_default::<CheckedSchedules>().0;
     if job.suspended
         || checked.get(&job.name).is_some_and(|it| (&it.0, it.1) == (schedule, times) && it.2 <= now)

@@ -39,7 +39,8 @@ pub(crate) fn activate_pending_specs(builder: &mut PlanBuilder) {
             Ok(changes) => changes.into_iter().for_each(|change| builder.propose(change)),
             Err(rejected) if rejected.to_string() != pending.rejection => {
                 let pending = PendingSpec { rejection: rejected.to_string(), ..PendingSpec::clone(pending) };
-                let (version, pending) = (Some(service.meta.version), Some(Box::new(pending)));
+                let version = Some(service.meta.version);
+                let pending = Some(Box::new(pending));
                 builder.propose(Change::SetPending { service: service.id, version, pending });
             }
             Err(_) => {}

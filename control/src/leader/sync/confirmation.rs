@@ -131,7 +131,8 @@ fn describe_service_move(
             if !is_dropped || !is_same {
                 return None;
             }
-            let (old_volumes, new_volumes) = (volumes(&old.spec), volumes(new));
+            let old_volumes = volumes(&old.spec);
+            let new_volumes = volumes(new);
             let lost = old_volumes.difference(&new_volumes).next().filter(|_| !new_volumes.is_subset(&old_volumes))?;
             Some(format!(
                 "replaces service {name} with {}, which starts with empty volumes; to keep the data, give its volume `name: {}`",

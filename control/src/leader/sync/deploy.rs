@@ -113,7 +113,8 @@ pub fn deploy(state: &State, name: &str, commit: &Commit, cx: Context<'_>) -> Ve
 fn claim_stacks(state: &State, sync: &mut GitSync, commit: &Commit) {
     sync.rejected.clear();
     for source in &commit.stacks {
-        let (name, path) = (source.stack_name(sync).to_owned(), &source.path);
+        let name = source.stack_name(sync).to_owned();
+        let path = &source.path;
         let is_duplicate = source.name.is_empty() && commit.stacks.iter().any(|it| it.name == name);
         let rejection = match &source.blocker {
             Some(Blocker::Invalid(why)) if is_duplicate => Some(why.clone()),

@@ -55,8 +55,8 @@ pub(super) fn remove_stack(
     match removal {
         Ok(changes) => sync.stacks.remove(name).map(|_| changes),
         Err(error) => {
-            let (stack, reason) =
-                (sync.stacks.get_mut(name)?, sanitize(&format!("cannot remove the stack: {error}")));
+            let stack = sync.stacks.get_mut(name)?;
+            let reason = sanitize(&format!("cannot remove the stack: {error}"));
             stack.replaced_by.clear();
             stack.set_state(&sync.commit, SyncState::Waiting, reason, cx.now);
             None

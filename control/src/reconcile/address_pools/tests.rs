@@ -112,7 +112,8 @@ fn an_unused_default_network_moves_out_of_the_way_of_a_joining_node() {
     let join = |testbed: &mut Testbed, addr: &str, route: &str| {
         let secret = testbed.state.cluster().expect("a cluster").tokens.worker.clone();
         let description = Description { routes: subnets(&[route]), ..Description::default() };
-        let (hostname, availability) = ("w2".into(), Availability::Active);
+        let hostname = "w2".into();
+        let availability = Availability::Active;
         testbed.message(&Request::Join(JoinRequest {
             secret,
             hostname,

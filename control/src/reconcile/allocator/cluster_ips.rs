@@ -36,7 +36,8 @@ pub fn cluster_ip_holder<'a>(state: &'a State, namespace: &str, name: &str) -> O
 
 /// Restores any cluster IPs that `transaction` has changed since `before`, and returns the changes that this adds.
 pub(crate) fn preserve(before: &State, transaction: &mut Transaction) -> Result<Vec<Change>, Rejection> {
-    let (index, mut all_changes) = (before.applied_index() + 1, Vec::new());
+    let index = before.applied_index() + 1;
+    let mut all_changes = Vec::new();
     for cluster_ip in affected_cluster_ips(before, &transaction.state) {
         for change in cluster_ip.restore(&transaction.state).unwrap_or_default() {
             apply(transaction, &change)?;
@@ -103,7 +104,8 @@ impl ClusterIp<'_> {
             None => None,
             Some(Owner::Service(id)) if id == holder.id => None,
             Some(Owner::Service(id)) => {
-                let (other, network) = (state.service(id)?, state.network(self.network)?);
+                let other = state.service(id)?;
+                let network = state.network(self.network)?;
                 let spare = free_address(state, network, other.meta.number, &reserved_addresses(state))?;
                 Some(self.swap(other, spare))
             }

@@ -25,7 +25,10 @@ pub(super) fn for_cpu(
     reports: &LoadReports,
     now: Timestamp,
 ) -> Recommendation {
-    let (mut total, mut measured, mut warming, mut missing) = (0, 0_u128, 0_u128, 0_u128);
+    let mut total = 0;
+    let mut measured = 0_u128;
+    let mut warming = 0_u128;
+    let mut missing = 0_u128;
     for task in tasks {
         let Some(node) = task.node else { continue };
         let warm_at =
@@ -95,7 +98,8 @@ pub(super) fn for_requests(
     let total: u128 = gateways.current.iter().map(|(_, load)| rate(load)).sum();
     // Cap the task count at the replica count, so that a rollout's surge tasks do not count as capacity.
     let tenths = total * 10 / UNIT / ready.min(autoscale.replicas as usize).max(1) as u128;
-    let (per_replica, rps) = (tenths as f64 / 10.0, autoscale.policy.rps);
+    let per_replica = tenths as f64 / 10.0;
+    let rps = autoscale.policy.rps;
     let at_most = is_complete(gateways).then_some(total);
     let gap = if at_most.is_some() { "" } else { ", but not every gateway reports" };
     Recommendation {

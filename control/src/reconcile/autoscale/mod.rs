@@ -46,7 +46,8 @@ impl Autoscaler {
         self.trackers.retain(|id, _| {
             state.service(*id).and_then(|it| it.autoscale.as_ref()).is_some_and(|it| !it.is_suspended)
         });
-        let (mut changes, mut projection) = (Vec::new(), None);
+        let mut changes = Vec::new();
+        let mut projection = None;
         for service in state.services() {
             let Some(autoscale) = service.autoscale.as_deref().filter(|it| !it.is_suspended) else {
                 continue;

@@ -15,7 +15,8 @@ const SCHEDULE_BYTES_MAX: usize = 128;
 /// # Errors
 /// A message that names the invalid value and is safe to print.
 pub fn check_policy(policy: &AutoscalePolicy) -> Result<(), String> {
-    let (min, max) = (policy.min, policy.max);
+    let min = policy.min;
+    let max = policy.max;
     if max < min.max(1) {
         return Err(format!("the maximum replica count is {max}, but must be at least {}", min.max(1)));
     }
@@ -115,7 +116,9 @@ pub(crate) fn route_conflict(state: &State, policy: &AutoscalePolicy, spec: &Ser
 /// Why autoscaling is suspended, and how to resume it.
 pub(crate) fn suspension(service: &Service) -> Option<String> {
     let autoscale = service.autoscale.as_ref().filter(|it| it.is_suspended)?;
-    let (count, min, max) = (autoscale.replicas, autoscale.policy.min.max(1), autoscale.policy.max);
+    let count = autoscale.replicas;
+    let min = autoscale.policy.min.max(1);
+    let max = autoscale.policy.max;
     Some(format!(
         "autoscaling is suspended by a manual count of {count}; a count from {min} to {max} resumes it"
     ))

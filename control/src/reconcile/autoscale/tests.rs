@@ -117,7 +117,8 @@ impl Fixture {
     }
 
     fn report(&mut self) {
-        let (now, window) = (self.bed.now, REPORT_INTERVAL);
+        let now = self.bed.now;
+        let window = REPORT_INTERVAL;
         for node in self.bed.state.nodes() {
             self.bed.heartbeats.record_heartbeat(node.id, now);
             self.reports.record(node.id, LoadReport { has_no_gateway: true, ..LoadReport::default() }, now);

@@ -94,7 +94,8 @@ impl Tracker {
 
     fn recommend_from_load(&mut self, inputs: &Inputs<'_>) -> Recommendation {
         let Inputs { state, service, autoscale, reports, now, .. } = *inputs;
-        let (policy, current) = (&autoscale.policy, autoscale.replicas);
+        let policy = &autoscale.policy;
+        let current = autoscale.replicas;
         let tasks =
             state.tasks_of(service.id).filter(|it| it.is_live() && it.is_wanted() && !state.is_lost(it));
         let tasks: Vec<&Task> = tasks.map(|it| &**it).collect();
@@ -155,7 +156,8 @@ impl Tracker {
     }
 
     fn has_become_idle(&self, inputs: &Inputs<'_>) -> bool {
-        let (policy, gateways) = (&inputs.autoscale.policy, inputs.gateways());
+        let policy = &inputs.autoscale.policy;
+        let gateways = inputs.gateways();
         let rise = inputs.autoscale.decisions.iter().rfind(|it| it.to > it.from);
         let active_at =
             rise.map_or(Timestamp(0), |it| it.at).max(inputs.service.version_since).max(self.requested_at);

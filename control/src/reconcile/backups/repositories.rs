@@ -30,7 +30,8 @@ pub(super) fn record_snapshot(
 ) -> Option<String> {
     let repository = entry(policy, &stored.destination)?;
     let has_vanished = repository.has_snapshots && stored.is_first;
-    (repository.has_snapshots, repository.is_lost) = (true, false);
+    repository.has_snapshots = true;
+    repository.is_lost = false;
     repository.listed_newest = None;
     repository.suspected_at.take_if(|at| *at < started_at);
     repository.damage = match (has_vanished, stored.corrupt_packs) {
@@ -116,7 +117,8 @@ pub(crate) fn record_verification(policy: &mut BackupPolicy, mut result: BackupV
 pub(crate) fn record_damage(policy: &mut BackupPolicy, destination: &str, now: WallTime) {
     mark_possibly_corrupt(policy, destination, now);
     if let Some(repository) = entry(policy, destination) {
-        (repository.damage, repository.damaged_at) = ("a snapshot had missing or corrupt data".into(), now);
+        repository.damage = "a snapshot had missing or corrupt data".into();
+        repository.damaged_at = now;
     }
 }
 
@@ -177,7 +179,8 @@ mod tests {
     }
 
     fn verify(policy: &mut BackupPolicy, destination: &str, error: &str) {
-        let (destination, error) = (destination.into(), error.into());
+        let destination = destination.into();
+        let error = error.into();
         record_verification(policy, BackupVerification { destination, error, ..Default::default() });
     }
 
@@ -188,7 +191,8 @@ mod tests {
 
     #[test]
     fn a_repository_is_lost_with_its_node_until_the_next_snapshot() {
-        let (mut policy, mut testbed) = (policy(), crate::testing::Testbed::new());
+        let mut policy = policy();
+        let mut testbed = crate::testing::Testbed::new();
         let without_node = testbed.state.clone();
         let node = testbed.node("a", 1024);
         testbed.upgrade();

@@ -230,7 +230,8 @@ fn node_with_data<'a>(state: &'a State, index: &VolumeIndex, name: &str) -> Opti
 }
 
 fn constraint_warning(unit: &VolumeSlot, node: &Node) -> Option<String> {
-    let (service, constraints) = (&unit.service.spec.name, &unit.service.spec.task.placement.constraints);
+    let service = &unit.service.spec.name;
+    let constraints = &unit.service.spec.task.placement.constraints;
     let unmet = constraints.iter().filter(|it| !crate::model::matching::meets_constraint(it, node));
     let options: Vec<String> = unmet.map(|it| format!("--constraint-rm '{it}'")).collect();
     (!options.is_empty()).then(|| {

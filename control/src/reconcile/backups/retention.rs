@@ -60,7 +60,8 @@ pub fn expired(spec: &BackupSpec, cluster: &str, snapshots: &[SnapshotInfo], now
     }
     // Also keep the newest snapshot of recent generations. An emptied volume starts a new generation, whose snapshots
     // must not displace the last snapshot that has the data.
-    let (oldest, reach) = (retained.last().copied(), Duration::from_secs(retention_hours * 3600));
+    let oldest = retained.last().copied();
+    let reach = Duration::from_secs(retention_hours * 3600);
     let mut seen = BTreeSet::new();
     let newest = (0..own.len()).filter(|at| seen.insert(own[*at].generation)).take(1 + GENERATIONS_MAX);
     retained.extend(newest.filter(|at| Some(*at) <= oldest || now.since(own[*at].time) <= reach));

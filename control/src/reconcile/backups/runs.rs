@@ -42,7 +42,8 @@ pub(crate) fn reconcile(builder: &mut PlanBuilder) {
     policies.sort_by_key(|policy| policy.next);
     let index = OnceCell::new();
     for before in policies {
-        let (state, mut policy) = (builder.state(), BackupPolicy::clone(&before));
+        let state = builder.state();
+        let mut policy = BackupPolicy::clone(&before);
         update_schedule(&mut policy, now);
         record_removed_nodes(state, &mut policy);
         if policy.run.is_none() && policy.next.is_some_and(|next| next <= now) {
@@ -66,13 +67,15 @@ pub(crate) fn reconcile(builder: &mut PlanBuilder) {
 pub(crate) fn update_schedule(policy: &mut BackupPolicy, now: WallTime) {
     let horizon = now.after(CLOCK_TOLERANCE);
     if policy.created_at == WallTime::default() || policy.created_at > horizon {
-        (policy.created_at, policy.next) = (now, None);
+        policy.created_at = now;
+        policy.next = None;
     }
     let skips_times = |next| next > horizon && next_time(policy, horizon).is_some_and(|time| time < next);
     if policy.next.is_none_or(skips_times)
         && let Some(next) = next_time(policy, now)
     {
-        (policy.scheduled_since, policy.next) = (now, Some(next));
+        policy.scheduled_since = now;
+        policy.next = Some(next);
     }
 }
 
@@ -83,7 +86,8 @@ pub(crate) fn new_run(
     policy: &BackupPolicy,
     now: WallTime,
 ) -> Result<BackupRun, StartError> {
-    let (name, run) = (&policy.volume, unassigned_run(policy, now));
+    let name = &policy.volume;
+    let run = unassigned_run(policy, now);
     if name.is_empty() {
         return Ok(run);
     }
@@ -217,7 +221,8 @@ fn fail_interrupted_runs(builder: &mut PlanBuilder) {
     let now = builder.wall_now.unwrap_or(WallTime(builder.now.0));
     let running: Vec<_> = builder.state().backup_policies().filter(|it| it.run.is_some()).cloned().collect();
     for policy in running {
-        let (state, mut policy) = (builder.state(), BackupPolicy::clone(&policy));
+        let state = builder.state();
+        let mut policy = BackupPolicy::clone(&policy);
         let Some(BackupRun { node: Some(node), generation, .. }) = policy.run else { continue };
         let current = current_copy(state, &policy.volume).map(|(node, generation)| (node.id, generation));
         let error = match state.node(node) {

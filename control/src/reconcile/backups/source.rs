@@ -31,7 +31,8 @@ pub fn hook_service(state: &State, volume: &str, spec: &BackupSpec) -> Result<Op
         let mut users = index.services(volume);
         users.retain(|name| state.service_by_name(name).is_some());
         if !users.contains(spec.service.as_str()) {
-            let (name, hint) = (sanitize_for_display(&spec.service), typo_hint(&spec.service, users));
+            let name = sanitize_for_display(&spec.service);
+            let hint = typo_hint(&spec.service, users);
             return Err(format!("no service named {name} uses volume {volume}{hint}"));
         }
         return Ok(state.service_by_name(&spec.service).cloned());

@@ -85,7 +85,8 @@ impl Verification {
         let mut spec = isolation::isolated_spec(&writer.service, &name)?;
         if replaces_command {
             for container in &mut Arc::make_mut(&mut spec.task).containers {
-                (container.command, container.args) = (command.to_vec(), Vec::new());
+                container.command = command.to_vec();
+                container.args = Vec::new();
                 container.health = HealthSpec { test: HealthTest::None, ..HealthSpec::default() };
             }
         }

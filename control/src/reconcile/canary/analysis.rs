@@ -67,8 +67,8 @@ impl Evidence {
 
     /// Judges the canary. Failing does not require a report from every gateway, but passing does.
     pub fn verdict(&self) -> Verdict {
-        let (total, recent) =
-            (most_significant_regression(&self.total), most_significant_regression(&self.recent));
+        let total = most_significant_regression(&self.total);
+        let recent = most_significant_regression(&self.recent);
         let requests = attempts(&self.total.canary);
         let failed = errors(&self.total.canary);
         match (total, recent) {
@@ -155,7 +155,8 @@ fn most_significant_regression(Comparison { stable, canary }: &Comparison) -> Op
                     canary.total as f64 / (canary.total as f64 + stable.total as f64),
                 ),
             };
-            let (count, total) = (canary.count, canary.total);
+            let count = canary.count;
+            let total = canary.total;
             let baseline = format!("{} of {} stable requests ({stable})", stable.count, stable.total);
             (
                 p,

@@ -31,7 +31,8 @@ fn each_gateway_has_an_address_where_a_service_has_routes() {
     let service = testbed.service(routed("web", 1));
     settle(&mut testbed);
     let task = testbed.tasks(service)[0].clone();
-    let (network, home) = (task.addresses[0].0, task.node.expect("it has a node"));
+    let network = task.addresses[0].0;
+    let home = task.node.expect("it has a node");
     let idle = testbed.state.nodes().find(|node| node.hostname == "m1").expect("it is drained").id;
     nodes.push(idle);
     nodes.sort();
@@ -71,7 +72,8 @@ fn each_gateway_has_an_address_where_a_service_has_routes() {
 #[test]
 fn a_node_that_is_left_out_has_neither_a_gateway_nor_an_address() {
     let mut testbed = Testbed::new();
-    let (one, other) = (testbed.node("n1", 64), testbed.node("n2", 64));
+    let one = testbed.node("n1", 64);
+    let other = testbed.node("n2", 64);
     testbed.upgrade();
     let service = testbed.service(routed("web", 2));
     settle(&mut testbed);

@@ -75,7 +75,8 @@ pub(super) fn check_new_claims(
     if new.is_empty() || namespace.hosts.contains(ALL_HOSTS) {
         return Ok(!new.is_empty());
     }
-    let (own_claims, routes) = (route_claims(before, &is_own), route_claims(after, &|name| !is_own(name)));
+    let own_claims = route_claims(before, &is_own);
+    let routes = route_claims(after, &|name| !is_own(name));
     let certificates = certificate_claims(after, &|name| !is_own(name), names);
     // Exclude the certificates in `default`: they serve the routes of all namespaces, so no route conflicts with them.
     let private =

@@ -43,7 +43,8 @@ pub fn find_namespace(state: &State, name: &str) -> Result<Arc<Namespace>, Rejec
 /// the defaults of `before`, so that no task is replaced.
 pub(crate) fn apply_defaults(state: &State, spec: &mut ServiceSpec, before: Option<&ServiceSpec>) {
     let keeps_tasks = |before: &&ServiceSpec| {
-        let (old, new) = (normalize(before), normalize(spec));
+        let old = normalize(before);
+        let new = normalize(spec);
         old != new && old.task == new.task
     };
     let before = before.filter(keeps_tasks);
@@ -80,7 +81,8 @@ pub(crate) fn check(state: &State, changes: &[Change]) -> Result<Vec<Change>, Re
     if affected.is_empty() || state.namespaces().next().is_none() {
         return Ok(Vec::new());
     }
-    let (after, mut touched) = (state_after(state, changes)?, BTreeSet::new());
+    let after = state_after(state, changes)?;
+    let mut touched = BTreeSet::new();
     let is_creation = |it: &Change| {
         it.creates_object()
             || matches!(
@@ -131,10 +133,11 @@ pub(crate) fn violations(state: &State, spec: &ServiceSpec) -> Vec<String> {
 /// Warns if a service violates a rule, exceeds its namespace's maximum priority, or lacks the quota for start-first
 /// updates.
 pub(crate) fn warnings(state: &State, service: &Service) -> Vec<String> {
-    let (spec, name) = (service.desired_spec(), service.workload_name());
+    let spec = service.desired_spec();
+    let name = service.workload_name();
     let mut warnings: Vec<String> = violations(state, spec).iter().map(|it| format!("{name} {it}")).collect();
-    let (priority, ceiling) =
-        (spec.priority(), state.namespace(namespace_of(name)).and_then(|it| it.priority_max));
+    let priority = spec.priority();
+    let ceiling = state.namespace(namespace_of(name)).and_then(|it| it.priority_max);
     if let Some(ceiling) = ceiling.filter(|it| priority > *it) {
         warnings.push(format!(
             "{name} has priority {priority}, above its namespace's maximum of {ceiling}, so only a cluster admin can add replicas or reservations"
@@ -188,7 +191,8 @@ fn normalize(spec: &ServiceSpec) -> ServiceSpec {
     // `docker service scale` adds the default tag, and sends a resolved digest as part of the name.
     for container in &mut Arc::make_mut(&mut spec.task).containers {
         let image = container.pinned_image().replace(":latest@", "@");
-        (container.image, container.image_digest) = (image.trim_end_matches(":latest").to_owned(), None);
+        container.image = image.trim_end_matches(":latest").to_owned();
+        container.image_digest = None;
     }
     spec
 }

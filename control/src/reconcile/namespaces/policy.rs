@@ -160,7 +160,8 @@ fn container_amounts(spec: &ServiceSpec) -> impl Iterator<Item = (String, QuotaR
 /// Checks a spec against the namespace's per-container minimums and maximums, and that its usage is bounded wherever a
 /// quota applies.
 fn check_bounds(namespace: &Namespace, spec: &ServiceSpec) -> Vec<(String, String)> {
-    let (mut violations, cost) = (Vec::new(), Amounts::of_task(&spec.task));
+    let mut violations = Vec::new();
+    let cost = Amounts::of_task(&spec.task);
     for (location, resource, limit, reserved) in container_amounts(spec) {
         let amount = |resources: Resources| {
             if resource == QuotaResource::Cpu { resources.nano_cpus } else { resources.memory_bytes }

@@ -27,14 +27,17 @@ pub(crate) fn phase_change(
     now: Timestamp,
 ) -> Option<Change> {
     let mut status = service.update_status.clone()?;
-    let (was, canary) = (status.state, status.canary.as_mut()?);
+    let was = status.state;
+    let canary = status.canary.as_mut()?;
     canary.ready_at.get_or_insert(now);
-    (canary.phase, status.message) = (phase, message);
+    canary.phase = phase;
+    status.message = message;
     if phase >= CanaryPhase::Inconclusive {
         status.since = now;
     }
     if phase == CanaryPhase::Standby {
-        (status.state, status.completed_at) = (UpdateState::Completed, Some(now));
+        status.state = UpdateState::Completed;
+        status.completed_at = Some(now);
     }
     Some(Change::SetUpdateStatus { service: service.id, spec_version: service.spec_version, was, status })
 }
@@ -148,7 +151,8 @@ pub(super) fn reconcile(builder: &mut PlanBuilder, service: &Service) -> bool {
 
 /// The canary's next phase change or rollback, if one is due given the state of its tasks and the elapsed time.
 fn next_phase(builder: &mut PlanBuilder, service: &Service, canary: Canary, slots: &Slots) -> Option<Change> {
-    let (since, now) = (service.update_status.as_ref()?.since, builder.now);
+    let since = service.update_status.as_ref()?.since;
+    let now = builder.now;
     let tasks = || {
         slots.values().flatten().filter(|task| task.spec_version == service.spec_version && task.is_wanted())
     };
@@ -221,8 +225,8 @@ fn keep_one_task(builder: &mut PlanBuilder, revision: &Service, slot: Slot, task
     let wanted_tasks = || tasks.iter().filter(|task| task.is_live() && task.is_wanted());
     let staying_tasks: Vec<_> =
         wanted_tasks().filter(|task| !must_be_replaced(state, revision, task)).cloned().collect();
-    let (kept_task, is_reserved) =
-        (preferred_task(&staying_tasks), wanted_tasks().any(|task| state.keeps_slot(task)));
+    let kept_task = preferred_task(&staying_tasks);
+    let is_reserved = wanted_tasks().any(|task| state.keeps_slot(task));
     stop_where(builder, tasks, |state, task| match kept_task {
         Some(kept_task) if kept_task.id == task.id => false,
         Some(kept_task) if kept_task.is_serving() || !must_be_replaced(state, revision, task) => true,

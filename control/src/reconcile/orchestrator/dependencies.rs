@@ -68,7 +68,9 @@ pub(crate) fn describe_unmet_dependencies(state: &State, service: &Service) -> V
 
 /// The services that `service` is waiting for, directly or transitively, each with the awaited condition.
 pub(crate) fn blocking_services<'a>(state: &'a State, service: &'a Service) -> Vec<(&'a Service, Condition)> {
-    let (mut next, mut seen, mut blockers) = (vec![service], BTreeSet::from([service.id]), Vec::new());
+    let mut next = vec![service];
+    let mut seen = BTreeSet::from([service.id]);
+    let mut blockers = Vec::new();
     while let Some(waiting) = next.pop() {
         for (name, condition) in unmet_dependencies(state, waiting) {
             let Some(other) = state.service_by_name(name) else { continue };
@@ -227,8 +229,8 @@ fn unmet_for_spec<'a>(
         (!is_satisfied(dependent, name, condition)).then_some((name, condition))
     };
     let mut unmet_dependencies: Vec<_> = edges(spec).filter_map(unmet).collect();
-    let (mut next, mut seen): (Vec<_>, _) =
-        (edges(spec).filter(|_| unmet_dependencies.is_empty()).collect(), BTreeSet::new());
+    let mut next: Vec<_> = edges(spec).filter(|_| unmet_dependencies.is_empty()).collect();
+    let mut seen = BTreeSet::new();
     while let Some(edge @ (_, name, _)) = next.pop() {
         let Some(other) = state.service_by_name(name).filter(|other| other.id != service.id) else {
             continue;

@@ -32,7 +32,8 @@ impl<'a> Fallback<'a> {
         if !service.falls_back_to_stable_revision() || service.is_settled() {
             return None;
         }
-        let (state, revision) = (builder.state(), service.stable_revision()?);
+        let state = builder.state();
+        let revision = service.stable_revision()?;
         let task = &revision.spec.task;
         let has_run =
             |it: &Arc<Task>| it.spec_version != service.spec_version && it.status.running_at.is_some();

@@ -71,8 +71,8 @@ pub(super) fn complete_without_running(builder: &mut PlanBuilder, service: &Serv
 /// Creates slots, lowest free number first, up to the concurrency limit. Removes slots that the spec no longer
 /// requires.
 fn scale_slots(builder: &mut PlanBuilder, service: &Service) {
-    let (completions, concurrency) =
-        (service.spec.mode.replicas().unwrap_or(0), service.spec.mode.max_concurrency());
+    let completions = service.spec.mode.replicas().unwrap_or(0);
+    let concurrency = service.spec.mode.max_concurrency();
     let mut slots = open_slots(builder.state(), service.id);
     let surplus = slots.split_off(&Slot::Replica(completions.saturating_add(1)));
     for task in surplus.values().flatten() {
@@ -139,7 +139,8 @@ pub(crate) fn has_exhausted_attempts(service: &Service) -> bool {
 
 /// Stops a job's run if it has exhausted the retry limit that its slots share, and returns whether it did.
 fn expire_if_exhausted(builder: &mut PlanBuilder, service: &Service) -> bool {
-    let (state, policy) = (builder.state(), &service.spec.task.restart);
+    let state = builder.state();
+    let policy = &service.spec.task.restart;
     let retries = if policy.condition == RestartCondition::None { Some(0) } else { policy.max_attempts };
     let is_exhausted = policy.shares_attempts
         && retries.is_some_and(|max| {

@@ -11,7 +11,8 @@ use std::sync::Arc;
 /// Scales an ordered service: adds slots from the lowest up and removes them from the highest down, one at a time
 /// unless `ordering.parallel` is set.
 pub(super) fn scale(builder: &mut PlanBuilder, service: &Service, ordering: SlotOrdering, replicas: u32) {
-    let (slots, slot_numbers) = (builder.slots(service.id), service.spec.slot_numbers(replicas));
+    let slots = builder.slots(service.id);
+    let slot_numbers = service.spec.slot_numbers(replicas);
     let share = builder.cache_and_state::<PassBudget>().0.slots_for(service.id);
     let mut removed = builder.tasks_to_remove(service.id);
     removed.retain(|task| builder.state().may_be_running(task));
@@ -24,8 +25,8 @@ pub(super) fn scale(builder: &mut PlanBuilder, service: &Service, ordering: Slot
             builder.record_wait(WaitSubject::Service(service.id), WaitReason::SlotOrder);
             break;
         }
-        let (slot, start) =
-            (Slot::Replica(number), StartSchedule { not_before: builder.now, ..Default::default() });
+        let slot = Slot::Replica(number);
+        let start = StartSchedule { not_before: builder.now, ..Default::default() };
         let stable = slots::retained_revision(service, slot, &[]);
         builder.create_task(stable.as_ref().unwrap_or(service), slot, start, &occupied);
     }

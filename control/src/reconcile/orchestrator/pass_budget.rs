@@ -85,7 +85,8 @@ mod tests {
         for number in 0..20 {
             testbed.node(&format!("w{number}"), 64 << 10);
         }
-        let (first, second) = (testbed.service(spec("first", 800)), testbed.service(spec("second", 700)));
+        let first = testbed.service(spec("first", 800));
+        let second = testbed.service(spec("second", 700));
         let few = testbed.service(spec("few", 10));
         let mut run_pass = || {
             testbed.tick();

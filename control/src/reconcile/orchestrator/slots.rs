@@ -116,7 +116,8 @@ fn start_first_pair(
 
 /// Stops tasks whose nodes may no longer run them, and gives each empty slot a new task if one is due.
 pub(super) fn reconcile_slots(builder: &mut PlanBuilder, service: &Arc<Service>) {
-    let (mut occupied, fallback) = (None, Fallback::new(builder, service));
+    let mut occupied = None;
+    let fallback = Fallback::new(builder, service);
     for (slot, tasks) in &*builder.unsettled_slots(service) {
         let slot = *slot;
         let mut filled = false;

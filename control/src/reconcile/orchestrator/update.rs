@@ -95,7 +95,8 @@ pub(super) fn advance_update(
     let fallback = Fallback::new(builder, &service);
     let mut spares = Spares::count(builder.state(), &service, &unsettled, &stalled);
     for slot in outdated_slots {
-        let (tasks, fallback) = (&unsettled[&slot.slot], fallback.as_ref());
+        let tasks = &unsettled[&slot.slot];
+        let fallback = fallback.as_ref();
         let stops_first = service.active_update_config().order != UpdateOrder::StartFirst;
         let state = builder.state();
         let is_disrupted = |task: &Task| stops_first || volume_use::is_pinned(state, task);
@@ -207,7 +208,8 @@ fn update_in_place(builder: &mut PlanBuilder, service: &Arc<Service>) {
 /// Whether a task's node has capacity for the service's new reservations, besides those of its other tasks.
 fn has_capacity(state: &State, service: &Service, task: &Task) -> bool {
     let Some(node) = state.node_of_task(task) else { return false };
-    let (requested, current) = (service.spec.task.total_reservations(), task.spec.total_reservations());
+    let requested = service.spec.task.total_reservations();
+    let current = task.spec.total_reservations();
     let other_tasks = state.tasks_on(node.id).filter(|other| other.is_live() && other.id != task.id);
     let (cpus, memory) = other_tasks.fold((0_u64, 0_u64), |(cpus, memory), other| {
         let reserved = other.spec.total_reservations();
@@ -250,7 +252,9 @@ impl OutdatedSlot {
     fn from_slot(state: &State, service: &Service, slot: Slot, tasks: &[Arc<Task>]) -> Option<Self> {
         let should_update = replaces_outdated(service) && global::can_slot_get_task(state, service, slot);
         let present = tasks.iter().filter(|task| task.is_live() && task.is_wanted() && !state.is_lost(task));
-        let (mut outgoing, mut drained, mut has_successor) = (Vec::new(), false, false);
+        let mut outgoing = Vec::new();
+        let mut drained = false;
+        let mut has_successor = false;
         for task in present {
             let must_leave = must_leave_node(state, service, task);
             if must_leave || should_update && !is_current(state, service, task) {
@@ -338,7 +342,8 @@ pub(crate) fn runs_spec_of(service: &Service, task: &Task, node: Option<&Node>) 
     if task.spec.is_fenced() != service.spec.task.is_fenced() {
         return false;
     }
-    let (placement, restart) = (service.spec.task.placement.clone(), service.spec.task.restart.clone());
+    let placement = service.spec.task.placement.clone();
+    let restart = service.spec.task.restart.clone();
     let on_node_loss = service.spec.task.on_node_loss;
     let placed_well = placement == task.spec.placement
         || node.is_some_and(|node| matching::may_stay_on_node(&placement, node));

@@ -42,11 +42,13 @@ pub(crate) fn defer_tasks_over_quota(builder: &mut PlanBuilder, new: &mut Vec<Ar
             for (task, _) in waiting.iter().filter(|(_, overlaps)| *overlaps == surges) {
                 let cost = Amounts::of_task(&task.spec);
                 let Some((resource, limit)) = first_exceeded_limit(&namespace, used, cost, surges) else {
-                    (used, tasks) = (used.plus(cost), tasks.plus(cost));
+                    used = used.plus(cost);
+                    tasks = tasks.plus(cost);
                     continue;
                 };
                 let surge = if surges { ", plus 25% for updates" } else { "" };
-                let (limit, cost) = (resource.format(limit), resource.format(cost[resource]));
+                let limit = resource.format(limit);
+                let cost = resource.format(cost[resource]);
                 let note = format!(
                     "namespace {name} has reached its quota {resource}={limit}{surge}; this task needs {cost}"
                 );
@@ -145,7 +147,8 @@ impl QuotaUsage {
             tasks.iter().filter(|it| it.node.is_some() || it.observed == Observed::Pending && it.is_wanted())
         };
         let active = admitted().filter(|it| it.is_live() && it.is_wanted() && !state.is_lost(it)).count();
-        let (mut largest, mut sum) = (Amounts::default(), Amounts::default());
+        let mut largest = Amounts::default();
+        let mut sum = Amounts::default();
         for task in admitted().filter(|it| it.is_live() && (it.is_wanted() || !state.is_lost(it))) {
             let cost = Amounts::of_task(&task.spec);
             largest = largest.max(cost);
@@ -167,7 +170,8 @@ impl QuotaUsage {
                 self.waiting.push((Arc::clone(task), active > 0));
             }
         }
-        (self.slots, self.tasks) = (self.slots.plus(largest), self.tasks.plus(sum.max(largest)));
+        self.slots = self.slots.plus(largest);
+        self.tasks = self.tasks.plus(sum.max(largest));
     }
 }
 

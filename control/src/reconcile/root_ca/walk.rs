@@ -117,7 +117,8 @@ impl RandomWalk {
     fn deliver_to_node(&mut self, node: NodeId) {
         let fails = self.random_below(4) == 0;
         let signer = self.testbed.state.cluster().expect("a cluster").signing_ca();
-        let (issuer, crossed) = (signer.cert_pem.to_owned(), signer.cross_pem.is_some());
+        let issuer = signer.cert_pem.to_owned();
+        let crossed = signer.cross_pem.is_some();
         let cluster_root = self.testbed.state.cluster().expect("a cluster").ca_cert_pem.clone();
         let machine = self.machines.get_mut(&node).expect("the node is part of the simulation");
         let Some(report) = machine.from_leader.pop_front() else { return };

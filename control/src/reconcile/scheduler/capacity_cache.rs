@@ -71,7 +71,8 @@ impl CapacityCache {
                 None => drop(self.capacities.remove(&id)),
             }
         }
-        (self.nodes, self.tasks) = (state.node_map().clone(), state.all_tasks().clone());
+        self.nodes = state.node_map().clone();
+        self.tasks = state.all_tasks().clone();
         let capacities: Vec<NodeCapacity> = self.capacities.values().cloned().collect();
         debug_assert_eq!(
             capacities,

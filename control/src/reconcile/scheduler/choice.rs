@@ -85,7 +85,8 @@ pub(super) fn compare_criteria(
         yes_no(alternative.is_faulty),
         current.is_faulty != alternative.is_faulty,
     );
-    let (current_score, alternative_score) = (current.preference_weight.0, alternative.preference_weight.0);
+    let current_score = current.preference_weight.0;
+    let alternative_score = alternative.preference_weight.0;
     let description = "weight of preferences".to_owned();
     add(
         description,
@@ -112,7 +113,8 @@ pub(super) fn compare_criteria(
     }
     let name = &task.service_name;
     let share = |tie_breaker: u64| format!("{} %", (u64::MAX - tie_breaker) / 20_000);
-    let (current_score, alternative_score) = (current.tie_breaker, alternative.tie_breaker);
+    let current_score = current.tie_breaker;
+    let alternative_score = alternative.tie_breaker;
     match strategy {
         PlacementStrategy::Spread => {
             let description = format!("tasks of {name} on it");

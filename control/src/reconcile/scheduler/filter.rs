@@ -140,7 +140,8 @@ fn describe_shortfall(
     capacity: &NodeCapacity,
     spec: &TaskSpec,
 ) -> Option<(FitDistance, String)> {
-    let (host, description) = (&capacity.node.hostname, &capacity.node.description);
+    let host = &capacity.node.hostname;
+    let description = &capacity.node.description;
     let reservations = spec.total_reservations();
     let share = |missing: u64, requested: u64| missing.saturating_mul(1_000_000) / requested.max(1);
     let (stage, share, text) = match failure {
@@ -222,7 +223,8 @@ impl fmt::Display for DisplayCpus {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // Round up, so that a displayed CPU shortfall is never understated.
         let thousandths = self.0.div_ceil(1_000_000);
-        let (whole, fraction) = (thousandths / 1000, thousandths % 1000);
+        let whole = thousandths / 1000;
+        let fraction = thousandths % 1000;
         let digits = format!("{fraction:03}");
         match digits.trim_end_matches('0') {
             "" => write!(f, "{whole}"),

@@ -515,7 +515,8 @@ fn strategy_tie_breaker(
     spec: &TaskSpec,
     (service_tasks, total): (u32, u32),
 ) -> [u64; 3] {
-    let (service_tasks, total) = (u64::from(service_tasks), u64::from(total));
+    let service_tasks = u64::from(service_tasks);
+    let total = u64::from(total);
     match strategy {
         PlacementStrategy::Spread => [service_tasks, total, 0],
         PlacementStrategy::BinPack => {

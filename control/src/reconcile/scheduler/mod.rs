@@ -66,7 +66,8 @@ pub(crate) fn schedule(builder: &mut PlanBuilder) -> Option<Change> {
         placement_group::assign_volume_homes(builder, task, node);
         true
     };
-    let (mut waiting, mut preemption) = (Vec::new(), None);
+    let mut waiting = Vec::new();
+    let mut preemption = None;
     let mut should_retry_preemption = false;
     for task in pending {
         if assign(builder, &mut node_set, &task) {

@@ -30,7 +30,8 @@ impl NodeSet {
         if !home.accepts_tasks() {
             return None;
         }
-        let (spec, spec_version) = (service.spec.task.clone(), service.spec_version);
+        let spec = service.spec.task.clone();
+        let spec_version = service.spec_version;
         let probe = Task { spec, spec_version, ..task.clone() };
         let index = self.index_of(home.id)?;
         self.remove_task(state, task, index);
@@ -56,7 +57,8 @@ impl NodeSet {
         let best_index = group.best_node(vacating_nodes).filter(|best_index| *best_index != current_index)?;
         let [current, other] = [current_index, best_index].map(|index| &capacities[index as usize]);
         let best = group.score_of(other, best_index)?;
-        let (node, name) = (other.node.id, &other.node.hostname);
+        let node = other.node.id;
+        let name = &other.node.hostname;
         let Some(score) = group.score_of(current, current_index) else {
             let failure = group.filter_failure(current, current_index)?;
             // Only affinity, max-per-node, CPU and memory filter failures justify a move. Any other failure arose after

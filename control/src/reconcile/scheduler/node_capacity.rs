@@ -210,7 +210,8 @@ impl NodeCapacity {
 
     /// The node's reserved CPU share plus its reserved memory share, in millionths, after adding a task with this spec.
     pub(super) fn reserved_share_with(&self, spec: &TaskSpec) -> u64 {
-        let (capacity, requested) = (self.node.description.capacity, spec.total_reservations());
+        let capacity = self.node.description.capacity;
+        let requested = spec.total_reservations();
         let share = |capacity: u64, free: u64, requested: u64| {
             let used = u128::from(capacity - free.min(capacity)) + u128::from(requested);
             let share = (used * 1_000_000).checked_div(u128::from(capacity)).unwrap_or(0);

@@ -113,7 +113,8 @@ impl NodeSet {
             .into_iter()
             .flat_map(|rebalance| rebalance.moving.keys())
             .filter_map(|task| state.task(*task));
-        let (mut movers, mut vacating_nodes) = (BTreeSet::new(), BTreeSet::new());
+        let mut movers = BTreeSet::new();
+        let mut vacating_nodes = BTreeSet::new();
         for task in moving_tasks.filter(|task| task.is_live()) {
             movers.insert((task.service, task.slot));
             vacating_nodes.extend(task.node.and_then(|node| index_by_node.get(&node).copied()));

@@ -24,7 +24,8 @@ pub(crate) fn rejection_reason(state: &State, units: &[&VolumeSlot], node: &Arc<
         capacity.add(task, state.cluster_time(), &ports);
     }
     units.iter().find_map(|unit| {
-        let (spec, ports) = (&unit.service.spec.task, host_ports(Some(&unit.service)));
+        let spec = &unit.service.spec.task;
+        let ports = host_ports(Some(&unit.service));
         let failure = filter::check_eligibility(&capacity, &unit.service.spec.name, spec, false);
         let failure = failure.or_else(|| {
             filter::check_capacity(&capacity, spec, capacity.service_task_count(unit.service.id), &ports)

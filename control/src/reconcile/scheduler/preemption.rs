@@ -84,8 +84,10 @@ impl Preemption {
         nodes: &mut NodeSet,
         task: &Arc<Task>,
     ) -> Option<Change> {
-        let (state, now) = (builder.state(), builder.now);
-        let (scheduling, is_nominated) = (scheduling_of(state, task), task.status.nominated_node.is_some());
+        let state = builder.state();
+        let now = builder.now;
+        let scheduling = scheduling_of(state, task);
+        let is_nominated = task.status.nominated_node.is_some();
         // Do not preempt for a task of the lowest priority, or for one that is being rebalanced, which is only an
         // optimization.
         if !is_nominated && (scheduling.priority <= self.lowest_priority || nodes.is_moving(task)) {
@@ -136,7 +138,8 @@ impl Preemption {
         use FilterFailure::{Cpus, Generic, HostPort, Memory};
         let nominated = task.status.nominated_node;
         let (group, capacities, _) = nodes.candidate_group(state, task);
-        let (mut options, mut obstacle) = (Vec::new(), "");
+        let mut options = Vec::new();
+        let mut obstacle = "";
         for (index, capacity) in (0u32..).zip(capacities) {
             let node = &capacity.node;
             let is_candidate = nominated.map_or(!capacity.no_heartbeat, |id| id == node.id)
@@ -174,8 +177,8 @@ impl Preemption {
         node: &Arc<Node>,
         index: u32,
     ) -> Result<Vec<&'a Arc<Task>>, &'static str> {
-        let (reservations, ports) =
-            (self.reservations_by_node.get(&index).cloned().unwrap_or_default(), ports_of(state, task));
+        let reservations = self.reservations_by_node.get(&index).cloned().unwrap_or_default();
+        let ports = ports_of(state, task);
         let fits = |capacity: &NodeCapacity| {
             let mut capacity = capacity.clone();
             for reservation in &reservations {

@@ -235,7 +235,8 @@ fn a_terminated_task_returns_its_resources() {
 #[test]
 fn a_no_execute_taint_moves_tasks_away() {
     let mut testbed = Testbed::new();
-    let (one, other) = (testbed.node("n1", 64), testbed.node("n2", 64));
+    let one = testbed.node("n1", 64);
+    let other = testbed.node("n2", 64);
     let service = testbed.service(spec("web", 2));
     testbed.settle();
     let update = crate::admission::NodeUpdate {
@@ -286,7 +287,8 @@ fn a_host_port_is_used_once_per_node() {
 #[test]
 fn a_node_where_a_service_keeps_failing_comes_last() {
     let mut testbed = Testbed::new();
-    let (bad, good) = (testbed.node("n1", 1024), testbed.node("n2", 1024));
+    let bad = testbed.node("n1", 1024);
+    let good = testbed.node("n2", 1024);
     let service =
         testbed.service(with_task(spec("web", 1), |task| task.restart.delay = std::time::Duration::ZERO));
     // The good node has more tasks, so only the failures count against the other.
@@ -511,7 +513,8 @@ mod like_the_naive_one {
 fn a_node_that_does_not_support_an_option_is_not_eligible() {
     let mut testbed = Testbed::new();
     let bootstrap_node = crate::admission::bootstrap_ids(crate::testing::init().id_seed).1;
-    let (old, new) = (testbed.node("old", 64), testbed.node("new", 64));
+    let old = testbed.node("old", 64);
+    let new = testbed.node("new", 64);
     for (node, level) in [(bootstrap_node, crate::level::LATEST), (old, 1), (new, crate::level::LATEST)] {
         testbed.alter(node, |node| node.description.level = level);
     }

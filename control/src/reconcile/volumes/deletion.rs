@@ -101,8 +101,11 @@ pub(crate) fn delete(
                 && can_set_aside(state, *node),
         }
     });
-    let (stale, generation) = (stale.collect(), volume.next_generation(&listing.copies, now));
-    let (kind, scope, notice) = (VolumeKind::Named, VolumeScope::Single, String::new());
+    let stale = stale.collect();
+    let generation = volume.next_generation(&listing.copies, now);
+    let kind = VolumeKind::Named;
+    let scope = VolumeScope::Single;
+    let notice = String::new();
     Ok(Volume { kind, scope, generation, notice, stale, ..volume.into_abandoned(state) }.into_change(true))
 }
 

@@ -52,7 +52,8 @@ pub(super) fn reconcile(builder: &mut PlanBuilder, index: &VolumeIndex, name: &s
         else {
             break;
         };
-        (volume, restart) = (next, restart || restarts);
+        volume = next;
+        restart = restart || restarts;
     }
     volume.has_group =
         volume.state == VolumeState::Unplaced && context.placement_group_slots().nth(1).is_some();
@@ -71,7 +72,9 @@ impl Volume {
     pub(crate) fn into_abandoned(self, state: &State) -> Self {
         let former_home = self.home.and_then(|home| state.node(home)).map(|node| node.hostname.clone());
         let former_home = former_home.unwrap_or_else(|| self.former_home.clone());
-        let (state, origin, failure) = (VolumeState::Unplaced, VolumeOrigin::Empty, String::new());
+        let state = VolumeState::Unplaced;
+        let origin = VolumeOrigin::Empty;
+        let failure = String::new();
         // Cancel the expiry of copies left behind by a move, because they may now be the best ones available.
         let mut stale = self.stale.clone();
         stale.retain(|copy| copy.expires_at.is_none() || copy.must_set_aside);
@@ -105,7 +108,8 @@ impl VolumeContext<'_> {
                 None
             }
             (VolumeScope::Single, VolumeState::Conflicted) => self.copies.iter().all(is_removed).then(|| {
-                let (state, origin) = (VolumeState::Unplaced, VolumeOrigin::Unstamped);
+                let state = VolumeState::Unplaced;
+                let origin = VolumeOrigin::Unstamped;
                 let notice = "starts empty, because none of its copies is left".to_owned();
                 (Volume { state, origin, notice, ..volume }, false)
             }),
@@ -167,7 +171,8 @@ impl VolumeContext<'_> {
             .or(sole_node)
             .or(last_node)
             .or(preferred);
-        let (scope, origin) = (VolumeScope::Single, VolumeOrigin::Existing);
+        let scope = VolumeScope::Single;
+        let origin = VolumeOrigin::Existing;
         let volume = Volume { scope, origin, state: VolumeState::Unplaced, home: None, ..volume };
         match home {
             Some(home) => volume.with_new_home(home, self.copies, self.now),
@@ -405,7 +410,8 @@ impl VolumeContext<'_> {
         if volume.stale.iter().any(|copy| copy.expires_at.is_some_and(is_due)) && (is_deleted || is_healthy())
         {
             for copy in volume.stale.iter_mut().filter(|copy| copy.expires_at.is_some_and(is_due)) {
-                (copy.expires_at, copy.discard) = (None, true);
+                copy.expires_at = None;
+                copy.discard = true;
             }
         }
         volume.stale.iter().filter_map(|copy| copy.expires_at).filter(|at| !is_due(*at)).min()

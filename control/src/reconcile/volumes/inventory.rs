@@ -108,7 +108,8 @@ pub fn data_loss_warnings(before: &State, after: &State, node: NodeId) -> Vec<St
         let is_here = |(on, copy): &(NodeId, VolumeCopy)| {
             *on == node && copy.location == CopyLocation::Active && !copy.empty
         };
-        let (name, services) = (&listing.name, list(&listing.services));
+        let name = &listing.name;
+        let services = list(&listing.services);
         let Some(volume) = listing.volume.as_ref().filter(|volume| volume.scope == VolumeScope::Single)
         else {
             let is_used = !services.is_empty() && listing.copies.iter().any(is_here);

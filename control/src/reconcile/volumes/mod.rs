@@ -100,7 +100,8 @@ pub(crate) fn reconcile_volumes(builder: &mut PlanBuilder) -> BTreeSet<ServiceId
         affected.extend(index.users(name).map(|(unit, _)| unit.service.id));
         // Also reconcile services with lost tasks on the previous home node: a task with an older spec is not in the
         // index, but may have been waiting for that node.
-        let (state, home) = (builder.state(), before.get(name).and_then(|volume| volume.home));
+        let state = builder.state();
+        let home = before.get(name).and_then(|volume| volume.home);
         let lost = home.into_iter().flat_map(|home| state.tasks_on(home)).filter(|task| state.is_lost(task));
         affected.extend(lost.map(|task| task.service));
     }
@@ -154,8 +155,9 @@ pub(crate) fn simulated_reports(state: &State) -> Vec<Change> {
         copies.extend(state.cluster_volumes().filter_map(|volume| {
             let transfer = volume.transfer.as_ref().filter(|transfer| transfer.target == node)?;
             let stage = if transfer.finalizing { MoveStage::Complete } else { MoveStage::CaughtUp };
-            let (name, location, generation) =
-                (volume.name.clone(), CopyLocation::Incoming, transfer.generation);
+            let name = volume.name.clone();
+            let location = CopyLocation::Incoming;
+            let generation = transfer.generation;
             Some(VolumeCopy { name, location, generation, stage, ..VolumeCopy::default() })
         }));
         record_reported_copies(state, node, copies)

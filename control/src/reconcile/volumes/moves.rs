@@ -308,7 +308,8 @@ fn move_failure_reason(
     let estimate = copies().map(|copy| copy.last_round).max().unwrap_or_default();
     let is_limited = !transfer.finalizing && !transfer.downtime_max.is_zero();
     (is_limited && estimate > transfer.downtime_max).then(|| {
-        let (estimate, limit) = (format_seconds(estimate), format_seconds(transfer.downtime_max));
+        let estimate = format_seconds(estimate);
+        let limit = format_seconds(transfer.downtime_max);
         format!(
             "the final copy pass would take about {estimate}, and the limit is {limit}; nothing was stopped"
         )

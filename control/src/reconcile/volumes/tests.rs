@@ -34,7 +34,8 @@ fn the_replicas_of_a_manifest_share_one_copy_of_a_claim_but_not_of_a_template() 
             fields: Default::default(),
             networks: Vec::new(),
         };
-        let (owner, origin) = ("shop".into(), Manifest::ORIGIN_PREFIX.into());
+        let owner = "shop".into();
+        let origin = Manifest::ORIGIN_PREFIX.into();
         let set = DeclaredSet { owner, origin, services: vec![service], ..Default::default() };
         let (changes, _) =
             crate::admission::admit(&testbed.state, &crate::admission::Request::ApplySet(set), testbed.now)
@@ -55,7 +56,8 @@ fn a_nodes_volumes_are_recorded_once_and_as_differences() {
     assert!(report_volumes(&mut testbed, node, &["data", "logs", "no name", "x"]));
     assert!(!report_volumes(&mut testbed, node, &["logs", "data"]), "nothing periodic enters the log");
     let change = record_reported_volumes(&testbed.state, node, ["data", "more"]).expect("it is news");
-    let (gained, lost) = (vec!["more".to_owned()], vec!["logs".to_owned()]);
+    let gained = vec!["more".to_owned()];
+    let lost = vec!["logs".to_owned()];
     assert_eq!(change, Change::NoteVolumes { node, gained, lost });
     let version = testbed.state.node(node).expect("a member").meta.version;
     testbed.commit(vec![change]).expect("it is never stale");

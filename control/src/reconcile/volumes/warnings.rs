@@ -68,7 +68,8 @@ fn parent_mount_warning(state: &State, service: &Service) -> Option<String> {
         state.services().filter(|other| is_sibling(other)).find_map(|other| {
             let mut paths = other.spec.task.mounts().filter_map(Mount::writable_data_path);
             let inner = paths.find(|inner| Path::new(inner).starts_with(outer) && Path::new(inner) != outer)?;
-            let (name, writer) = (&service.spec.name, &other.spec.name);
+            let name = &service.spec.name;
+            let writer = &other.spec.name;
             Some(format!(
                 "{name} mounts {}, but may run on a different node from {writer}, which writes to {inner}; mount that same path, \
                  or constrain both to one node",
@@ -108,7 +109,8 @@ fn volume_use_warning(
     unit: &VolumeSlot,
     used: &VolumeUse,
 ) -> Option<String> {
-    let (service, name) = (&unit.service.spec.name, &used.name);
+    let service = &unit.service.spec.name;
+    let name = &used.name;
     let volume = state.volume(name);
     if !used.in_placement_group {
         let is_declared = unit.service.spec.task.mounts().any(|mount| mount.scope() == VolumeScope::Node);
@@ -148,7 +150,8 @@ fn volume_use_warning(
     let Some(home) = volume.home.and_then(|home| state.node(home)) else {
         return Some(format!("{service} waits, because {}", volume.describe_missing_home(state)));
     };
-    let (what, host) = (volume.describe(), &home.hostname);
+    let what = volume.describe();
+    let host = &home.hostname;
     if home.status.is_lost() && !unit.fails_over() {
         return Some(format!("{what} is on {host}, which is down: {service} waits for it"));
     }

@@ -133,12 +133,14 @@ fn alert_transitions(
     let mut candidates = Vec::from_iter(observed.candidates.iter().filter(|(key, it)| is_worse(key, it)));
     candidates.sort_by_key(|(_, it)| (it.severity, Kind::of(&it.kind)));
 
-    let (mut changes, mut total) = (Vec::new(), firing.len());
+    let mut changes = Vec::new();
+    let mut total = firing.len();
     let mut overflow: BTreeMap<String, Vec<&AlertEvent>> = BTreeMap::new();
     for (key, event) in candidates {
-        let (kind, is_new) = (grouping_kind(&event.kind), !firing.contains_key(key));
-        let (count, should_notify) =
-            (counts.entry(kind).or_default(), should_notify(state, receiver, event, now));
+        let kind = grouping_kind(&event.kind);
+        let is_new = !firing.contains_key(key);
+        let count = counts.entry(kind).or_default();
+        let should_notify = should_notify(state, receiver, event, now);
         if is_new && (*count >= FIRING_PER_KIND_MAX || total >= FIRING_MAX) {
             overflow.entry(kind.to_owned()).or_default().extend(should_notify.then_some(event));
         } else if should_notify {

@@ -49,9 +49,12 @@ impl Backoff {
 
     /// Finishes the request. After a success, the next one waits for `interval`.
     pub(super) fn finish(&mut self, result: Result<(), DeliveryError>, interval: Duration, now: Timestamp) {
-        (self.is_in_flight, self.finished_at) = (false, now);
+        self.is_in_flight = false;
+        self.finished_at = now;
         let Err(error) = result else {
-            (self.failures, self.delay, self.error) = (0, interval, Some(String::new()));
+            self.failures = 0;
+            self.delay = interval;
+            self.error = Some(String::new());
             return;
         };
         let backoff = Duration::from_secs(2u64.saturating_pow(self.failures)).min(BACKOFF_MAX);

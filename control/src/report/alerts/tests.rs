@@ -31,14 +31,17 @@ impl World {
 
     fn plan(&mut self, problems: &[Problem]) -> Option<crate::Change> {
         self.testbed.pass(Duration::from_secs(1));
-        let (mut receiver, state, now) = (self.receiver(), &self.testbed.state, self.testbed.now);
+        let mut receiver = self.receiver();
+        let state = &self.testbed.state;
+        let now = self.testbed.now;
         let observed = Observation::new(problems.to_vec(), now);
         self.notifier.update(state, &mut receiver, &observed, leader_seed(state, now), now);
         receiver.into_change(state)
     }
 
     fn send(&mut self, events_max: usize) {
-        let (receiver, now) = (self.receiver(), self.testbed.now);
+        let receiver = self.receiver();
+        let now = self.testbed.now;
         if let Some(events) = self.notifier.due(&receiver, now) {
             let sent = &events[..events.len().min(events_max)];
             self.requests.push(sent.to_vec());
@@ -106,8 +109,8 @@ fn problems_are_debounced_and_grouped_and_write_nothing_while_they_last() {
 #[test]
 fn an_alert_escalates_but_is_not_repeated_when_it_improves() {
     let mut world = World::new();
-    let (suspect, down) =
-        ([node(Severity::Warning, Kind::NodeSilent)], [node(Severity::Degraded, Kind::NodeLost)]);
+    let suspect = [node(Severity::Warning, Kind::NodeSilent)];
+    let down = [node(Severity::Degraded, Kind::NodeLost)];
     let sent = [&suspect[..], &down, &suspect, &down, &[]].map(|it| world.run(20, it)).concat();
     assert_eq!(sent, ["n2 warning", "n2 degraded", "n2 resolved"]);
     assert!(world.requests.concat().iter().all(|it| it.alert == world.requests[0][0].alert));
@@ -132,7 +135,8 @@ fn a_silence_covers_only_its_namespace_and_lets_alerts_resolve() {
 fn a_silence_needs_a_role_in_its_namespace_and_something_to_match() {
     let mut testbed = World::new().testbed;
     testbed.service(spec("web", 1));
-    let (root, operator) = (Caller::root(), Caller::user("ann", AccessRole::Operator, "default"));
+    let root = Caller::root();
+    let operator = Caller::user("ann", AccessRole::Operator, "default");
     for (caller, request, is_admitted) in [
         (&operator, silence("default", "web", "crash-loop"), true),
         (&operator, silence("", "web", ""), false),
@@ -202,7 +206,9 @@ fn a_webhook_that_is_removed_and_added_again_has_no_error() {
 
 #[test]
 fn heartbeats_are_periodic_and_only_lasting_failures_are_stored() {
-    let (mut receiver, mut heartbeat, mut sent) = (World::new().receiver(), Heartbeat::default(), Vec::new());
+    let mut receiver = World::new().receiver();
+    let mut heartbeat = Heartbeat::default();
+    let mut sent = Vec::new();
     for second in 0..130 {
         let now = Timestamp(second * 1000);
         if heartbeat.try_start(&receiver, now) {
@@ -242,8 +248,11 @@ fn every_event_arrives_in_order_with_one_id_despite_leader_changes_and_failures(
             draws += 1;
             NodeId::mint(seed << 32, draws).0.is_multiple_of(n)
         };
-        let (mut world, mut accepted, mut delayed) = (World::new(), Vec::new(), None);
-        let (mut present, mut occurrences) = ([false; 4], 0);
+        let mut world = World::new();
+        let mut accepted = Vec::new();
+        let mut delayed = None;
+        let mut present = [false; 4];
+        let mut occurrences = 0;
         for _ in 0..8 {
             for is_present in present.iter_mut().filter(|_| one_in(2)) {
                 *is_present = !*is_present;
@@ -272,7 +281,8 @@ fn every_event_arrives_in_order_with_one_id_despite_leader_changes_and_failures(
         }
         world.failure = None;
         world.run(80, &[]);
-        let (mut seen, mut open) = (BTreeMap::new(), BTreeMap::new());
+        let mut seen = BTreeMap::new();
+        let mut open = BTreeMap::new();
         for event in accepted.iter().chain(&world.requests).flatten() {
             if let Some(first) = seen.insert(event.id(), event) {
                 assert_eq!(first, event, "seed {seed}");
@@ -320,7 +330,8 @@ fn a_slow_crash_loop_resolves_only_once_a_task_is_stable_or_its_service_is_gone(
 
 #[test]
 fn silencing_a_stack_points_to_its_services() {
-    let (mut testbed, mut web) = (testbed(), spec("app_web", 1));
+    let mut testbed = testbed();
+    let mut web = spec("app_web", 1);
     web.labels.insert(crate::model::STACK_LABEL.into(), "app".into());
     testbed.service(web);
     for namespace in ["", "default"] {

@@ -28,9 +28,11 @@ pub(super) fn content_differences(before: &State, requested: &State) -> Vec<Diff
         before.contents().chain(requested.contents()).map(|existing| existing.id).collect();
     let mut differences = Vec::new();
     for id in ids {
-        let (old, new) = (before.content(id), requested.content(id));
+        let old = before.content(id);
+        let new = requested.content(id);
         let Some(existing) = new.or(old) else { continue };
-        let (old, new) = (old.map(ContentSummary::from_content), new.map(ContentSummary::from_content));
+        let old = old.map(ContentSummary::from_content);
+        let new = new.map(ContentSummary::from_content);
         if old != new {
             let subject = format!("{} {}", existing.kind, existing.name);
             differences.extend(difference::diff_values(&subject, old.as_ref(), new.as_ref()));

@@ -33,7 +33,8 @@ impl fmt::Display for Difference {
 pub fn diff_values<T: fmt::Debug>(of: &str, before: Option<&T>, after: Option<&T>) -> Vec<Difference> {
     let leaves =
         |value: Option<&T>| value.map_or(Vec::new(), |value| parse_debug_leaves(&format!("{value:#?}")));
-    let (old, new) = (leaves(before), leaves(after));
+    let old = leaves(before);
+    let new = leaves(after);
     let old_values: BTreeMap<&str, &str> =
         old.iter().map(|(path, value)| (path.as_str(), value.as_str())).collect();
     let new_values: BTreeMap<&str, &str> =
@@ -42,8 +43,10 @@ pub fn diff_values<T: fmt::Debug>(of: &str, before: Option<&T>, after: Option<&T
     let mut add = |path: &str| {
         let value_in =
             |map: &BTreeMap<&str, &str>| map.get(path).map_or(String::new(), |value| (*value).to_owned());
-        let (of, path) = (of.to_owned(), path.to_owned());
-        let (before, after) = (value_in(&old_values), value_in(&new_values));
+        let of = of.to_owned();
+        let path = path.to_owned();
+        let before = value_in(&old_values);
+        let after = value_in(&new_values);
         // Empty fields of new or removed objects are left out.
         if before != after
             && !matches!(

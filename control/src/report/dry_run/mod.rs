@@ -274,7 +274,8 @@ fn spec_differences(before: &State, requested: &State) -> Vec<Difference> {
     services.extend(requested.service_ids());
     services.retain(|id| !is_cron_run(before, *id));
     for id in services {
-        let (old, new) = (comparable_spec(before, id), comparable_spec(requested, id));
+        let old = comparable_spec(before, id);
+        let new = comparable_spec(requested, id);
         if old != new {
             let name =
                 new.as_ref().or(old.as_ref()).map_or(String::new(), |spec: &ServiceSpec| spec.name.clone());
@@ -290,7 +291,8 @@ fn spec_differences(before: &State, requested: &State) -> Vec<Difference> {
     let networks = |state: &State| state.networks().map(|network| network.id).collect::<BTreeSet<_>>();
     for id in &networks(before) | &networks(requested) {
         let network_in = |state: &State| state.network(id).cloned();
-        let (old, new) = (network_in(before), network_in(requested));
+        let old = network_in(before);
+        let new = network_in(requested);
         let name = new.as_ref().or(old.as_ref()).map_or(String::new(), |network| network.name.clone());
         // Ignore the metadata and the owner, which are not part of the request.
         let normalize = |network: Arc<Network>| Network {
@@ -298,7 +300,8 @@ fn spec_differences(before: &State, requested: &State) -> Vec<Difference> {
             declaration: None,
             ..Network::clone(&network)
         };
-        let (old, new) = (old.map(normalize), new.map(normalize));
+        let old = old.map(normalize);
+        let new = new.map(normalize);
         if old != new {
             differences.extend(difference::diff_values(
                 &format!("network {name}"),

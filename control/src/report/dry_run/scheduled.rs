@@ -8,10 +8,12 @@ use crate::state::State;
 use std::collections::BTreeSet;
 
 pub(super) fn differences(before: &State, requested: &State) -> Vec<Difference> {
-    let (states, mut differences) = ([before, requested], Vec::new());
+    let states = [before, requested];
+    let mut differences = Vec::new();
     let names: BTreeSet<_> = states.iter().flat_map(|state| state.cron_jobs()).map(|job| &job.name).collect();
     for name in names {
-        let (subject, jobs) = (format!("cron job {name}"), states.map(|state| state.cron_job(name)));
+        let subject = format!("cron job {name}");
+        let jobs = states.map(|state| state.cron_job(name));
         if jobs[0] == jobs[1] {
             continue;
         }

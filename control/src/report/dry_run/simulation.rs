@@ -194,8 +194,9 @@ impl Simulation {
             .state
             .services()
             .filter(|it| it.is_waiting_for_dependencies() && may_proceed(&self.state, it));
-        let (gated, waves, mut has_unblocked): (Vec<Arc<Service>>, _, _) =
-            (gated.cloned().collect(), self.dependency_rounds, false);
+        let gated: Vec<Arc<Service>> = gated.cloned().collect();
+        let waves = self.dependency_rounds;
+        let mut has_unblocked = false;
         for service in gated {
             let changes = match &service.pending {
                 Some(pending) => {
@@ -222,8 +223,10 @@ impl Simulation {
                 && let Some(node) =
                     self.state.node_of_task(task).filter(|node| node.status == NodeStatus::Ready)
             {
-                let (message, error) = (String::new(), String::new());
-                let (health, ready) = (Health::Unchecked, (observed == Observed::Running).then_some(true));
+                let message = String::new();
+                let error = String::new();
+                let health = Health::Unchecked;
+                let ready = (observed == Observed::Running).then_some(true);
                 reports.push(Change::Report(Report {
                     task: task.id,
                     node: node.id,
@@ -250,7 +253,9 @@ impl Simulation {
     pub(super) fn peak_reservations(&self) -> Vec<PeakReservation> {
         let peak = |(id, (before, max)): (&NodeId, &(Resources, Resources))| {
             let node = self.state.node(*id)?;
-            let (before, max, after) = (*before, *max, node_reservations(&self.state, *id));
+            let before = *before;
+            let max = *max;
+            let after = node_reservations(&self.state, *id);
             let capacity = node.description.capacity;
             let peak = PeakReservation { node: node.hostname.clone(), before, peak: max, after, capacity };
             (before != max || before != after).then_some(peak)

@@ -77,7 +77,8 @@ fn the_spelling_of_a_docker_request_is_not_a_difference() {
     let id = testbed.service(spelled("PASSWORD=old"));
     assert!(testbed.state.service(id).is_some_and(|service| service.spec.spelling.is_some()));
     let differences = |request| simulate(&testbed.state, &request, testbed.now).expect("valid").0.differences;
-    let (service, spec) = ("web".to_owned(), spelled("PASSWORD=new"));
+    let service = "web".to_owned();
+    let spec = spelled("PASSWORD=new");
     assert_eq!(differences(Request::UpdateService { service, version: None, spec, networks: vec![] }), []);
     let removed = differences(Request::RemoveService { service: "web".into() });
     assert!(!removed.is_empty() && !format!("{removed:?}").contains("PASSWORD"), "{removed:#?}");
@@ -258,7 +259,9 @@ fn a_drain_during_an_update_lists_only_the_tasks_that_it_moves() {
 fn a_plan_lists_the_tasks_that_get_a_new_file_without_a_restart() {
     use crate::model::{ContentFile, ContentKind, ContentSpec, OnChange};
     let mut testbed = crate::testing::testbed();
-    let (kind, name, payload) = (ContentKind::Config, "settings".to_owned(), testbed.payload(b"1"));
+    let kind = ContentKind::Config;
+    let name = "settings".to_owned();
+    let payload = testbed.payload(b"1");
     let config = ContentSpec { kind, name: name.clone(), payload, ..ContentSpec::default() };
     testbed.submit(&Request::CreateContent(config)).expect("valid");
     let file =

@@ -51,7 +51,8 @@ fn drain_warnings(before: &State, requested: &State, now: Timestamp) -> Vec<Stri
     }
     let mut simulation = Simulation::new(requested, now);
     simulation.run_to_completion();
-    let (end, host) = (simulation.state(), &node.hostname);
+    let end = simulation.state();
+    let host = &node.hostname;
     let blocked_tasks =
         end.tasks_on(node.id).filter(|task| is_active(task) && is_blocked_by_disruption_budget(end, task));
     let interrupted = runs.into_iter().filter(|task| !end.task(task.id).is_some_and(|it| is_active(it)));
@@ -90,7 +91,8 @@ mod tests {
     use crate::testing::{Testbed, spec, with_task};
 
     fn with_data(name: &str) -> ServiceSpec {
-        let (source, target) = ("data".to_owned(), "/data".to_owned());
+        let source = "data".to_owned();
+        let target = "/data".to_owned();
         let volume = VolumeSpec::default();
         let mount = Mount::Volume {
             source,

@@ -8,7 +8,8 @@ use crate::time::Timestamp;
 
 impl Explainer<'_> {
     pub(super) fn explain_cron_job(&self, job: &CronJob) -> Explanation {
-        let (name, schedule) = (&job.name, &job.spec.schedule);
+        let name = &job.name;
+        let schedule = &job.spec.schedule;
         let next = match next_start(job) {
             Some(at) => format!("is next due at {}", format_time(job, at)),
             None if job.suspended => "is suspended".into(),

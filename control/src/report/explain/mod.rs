@@ -210,7 +210,8 @@ impl<'a> Explainer<'a> {
     /// network is more likely.
     fn rescheduling_pause_reason(&self) -> Option<String> {
         let rescheduling_pause = liveness::rescheduling_pause(self.state, self.heartbeats, self.now)?;
-        let (silent, nodes) = (rescheduling_pause.unresponsive_nodes, rescheduling_pause.nodes);
+        let silent = rescheduling_pause.unresponsive_nodes;
+        let nodes = rescheduling_pause.nodes;
         Some(match rescheduling_pause.until {
             None => format!(
                 "{silent} of {nodes} nodes stopped responding at the same time, so rescheduling is paused"

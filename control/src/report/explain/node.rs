@@ -12,7 +12,8 @@ use std::sync::Arc;
 
 impl Explainer<'_> {
     pub(super) fn explain_node(&self, node: &Arc<Node>) -> Explanation {
-        let (name, id) = (node.hostname.clone(), node.id.to_string());
+        let name = node.hostname.clone();
+        let id = node.id.to_string();
         let live: Vec<&Arc<Task>> = self.state.tasks_on(node.id).filter(|task| task.is_live()).collect();
         let all_tasks: Vec<&Arc<Task>> =
             self.full_state.tasks_on(node.id).filter(|task| task.is_live()).collect();

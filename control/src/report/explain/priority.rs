@@ -13,7 +13,8 @@ impl Explainer<'_> {
     ) -> Vec<(&'static str, String)> {
         let Some(spec) = self.state.service(service).map(|service| &service.spec) else { return Vec::new() };
         let tasks = || self.state.tasks_of(service).filter(|task| slot.is_none_or(|slot| slot == task.slot));
-        let (priority, mut facts) = (spec.priority(), Vec::new());
+        let priority = spec.priority();
+        let mut facts = Vec::new();
         let has_pending = tasks().any(|task| task.observed == Observed::Pending);
         if has_pending && self.full_state.services().any(|other| other.spec.priority() > priority) {
             facts.push((

@@ -11,10 +11,13 @@ use std::sync::Arc;
 
 impl Explainer<'_> {
     pub(super) fn explain_service(&self, service: &Arc<Service>) -> Explanation {
-        let (name, id) = (service.spec.name.clone(), service.id.to_string());
+        let name = service.spec.name.clone();
+        let id = service.id.to_string();
         let mut explanation = Explanation { id, name, ..Explanation::default() };
         if let Some(progress) = convergence::service_progress(self.full_state, service.id) {
-            let (running, replicas, current) = (progress.running, progress.replicas, progress.up_to_date);
+            let running = progress.running;
+            let replicas = progress.replicas;
+            let current = progress.up_to_date;
             let paused_nodes = convergence::paused_nodes_warning(self.full_state, service.id);
             explanation.summary =
                 match convergence::blocked_reason(self.full_state, self.unmasked_service(service)) {
@@ -63,7 +66,8 @@ impl Explainer<'_> {
         if let Some((ordering, stable)) =
             service.ordering().zip(service.stable()).filter(|_| service.spec.is_partitioned())
         {
-            let (slot, revision) = (ordering.update_from_slot, stable.revision);
+            let slot = ordering.update_from_slot;
+            let revision = stable.revision;
             explanation.facts.push((
                 "Order",
                 format!("slots below {slot} stay on revision {revision} (--update-from-slot)"),

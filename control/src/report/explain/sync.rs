@@ -13,7 +13,8 @@ const HISTORY_MAX: usize = 20;
 
 /// Like [`explain`](super::explain), for a Git sync.
 pub fn explain_sync(state: &View, sync: &GitSync, now: Timestamp) -> Explanation {
-    let (name, stacks) = (&sync.name, || sync.stacks.values());
+    let name = &sync.name;
+    let stacks = || sync.stacks.values();
     let mut facts: Vec<_> =
         sync_problems(state, sync, now).into_iter().map(|it| ("Problem", it.message)).collect();
     facts.push(("Repository", sync.spec.url.clone()));
@@ -78,7 +79,8 @@ pub(super) fn with_sync_status(
 ) -> Explanation {
     if let Some((sync, stack)) = service.declaration.as_ref().and_then(|it| state.sync_of(&it.owner)) {
         let message = stack.message.lines().next().map_or(String::new(), |line| format!(": {line}"));
-        let (commit, status) = (short_commit(&stack.commit), sync.status_of(stack));
+        let commit = short_commit(&stack.commit);
+        let status = sync.status_of(stack);
         explanation.facts.push(("Sync", format!("{}, commit {commit}, {status}{message}", sync.name)));
         explanation.facts.extend(describe_drift(sync, stack, now).map(|drift| ("Drift", drift)));
     }

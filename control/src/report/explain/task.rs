@@ -331,7 +331,10 @@ impl Explainer<'_> {
             (Actor::Node, Some(node)) => self.hostname(node),
             (Actor::Node, None) | (Actor::Managers, _) => "managers".into(),
         };
-        let (at, index, subject, reason) = (step.at, step.index, task.id.to_string(), step.why.to_string());
+        let at = step.at;
+        let index = step.index;
+        let subject = task.id.to_string();
+        let reason = step.why.to_string();
         HistoryEntry { at, index, subject, event: description, author: actor, reason }
     }
 }

@@ -40,7 +40,8 @@ fn policy_problems(state: &State, policy: &BackupPolicy, now: WallTime) -> Vec<P
     let description = policy.describe();
     let mut problems = Vec::new();
     let mut add = |severity, since: Option<WallTime>, message| {
-        let (since, command) = (since.map(|since| Timestamp(since.0)), policy.command("inspect"));
+        let since = since.map(|since| Timestamp(since.0));
+        let command = policy.command("inspect");
         problems.push(Problem {
             severity,
             kind: Kind::Backup,
@@ -82,13 +83,15 @@ fn policy_problems(state: &State, policy: &BackupPolicy, now: WallTime) -> Vec<P
             None => format!("the backup of {description} is overdue; none has been stored yet"),
         };
         if let Some(run) = &policy.run {
-            let (start, cancel) = (format_utc(run.started_at), policy.command("cancel"));
+            let start = format_utc(run.started_at);
+            let cancel = policy.command("cancel");
             message += &format!("; a run has been in progress since {start}, and `{cancel}` stops it");
         }
         add(Severity::Degraded, Some(since), message);
     }
     if !policy.suspended.is_empty() {
-        let (reason, resume) = (&policy.suspended, policy.command("resume"));
+        let reason = &policy.suspended;
+        let resume = policy.command("resume");
         add(
             Severity::Warning,
             None,
@@ -112,7 +115,8 @@ fn policy_problems(state: &State, policy: &BackupPolicy, now: WallTime) -> Vec<P
         }
     }
     for verified in policy.failed_verifications() {
-        let (id, error) = (short_id(&verified.snapshot), &verified.error);
+        let id = short_id(&verified.snapshot);
+        let error = &verified.error;
         add(
             Severity::Warning,
             Some(verified.at),

@@ -74,7 +74,8 @@ pub fn user_certificate_problems(certificates: &[ParsedCertificate], now: Timest
                 }
                 None => (Severity::Degraded, end, "has expired".into()),
             };
-        let (hosts, secret) = (certificate.hosts.join(", "), &certificate.secret);
+        let hosts = certificate.hosts.join(", ");
+        let secret = &certificate.secret;
         Some(Problem {
             severity,
             kind: Kind::Certificate,
@@ -121,7 +122,8 @@ fn order_failure_problem(state: &State, certificate: &HostCertificate, now: Time
     if is_covered || failure.next_at().after(FAILURE_RETENTION) < now {
         return None;
     }
-    let (host, remaining_secs) = (&certificate.host, certificate.expires_at.since(now).as_secs());
+    let host = &certificate.host;
+    let remaining_secs = certificate.expires_at.since(now).as_secs();
     let (severity, state) = match remaining_secs {
         _ if remaining_secs == 0 || !crate::rules::certificates::certificate_exists(state, certificate) => {
             (Severity::Degraded, format!("{host} has no certificate"))
@@ -146,7 +148,8 @@ fn order_failure_problem(state: &State, certificate: &HostCertificate, now: Time
     };
     let text = format!("{state}: {}; retrying {next}", failure.message);
     let subject = Subject::Other(ObjectType::Certificate, host.clone());
-    let (since, command) = (Some(failure.since), "rswarm http ls".into());
+    let since = Some(failure.since);
+    let command = "rswarm http ls".into();
     Some(Problem { severity, kind: Kind::Certificate, subject, since, message: text, command })
 }
 

@@ -25,7 +25,8 @@ pub(super) fn namespace_problems(state: &State, name_filter: Option<&str>) -> Ve
     let services = state.services().filter(|it| it.run_of.is_none()).map(|it| (&it.spec, Some(it.id)));
     let mut problems = Vec::new();
     for (spec, id) in services.chain(state.cron_jobs().map(|it| (&it.job, None))) {
-        let (name, violations) = (&spec.name, namespaces::violations(state, spec));
+        let name = &spec.name;
+        let violations = namespaces::violations(state, spec);
         if !violations.is_empty() && is_selected(namespace_of(name)) {
             let subject =
                 id.map_or_else(|| Subject::CronJob(name.clone()), |id| Subject::Service(name.clone(), id));
@@ -34,7 +35,8 @@ pub(super) fn namespace_problems(state: &State, name_filter: Option<&str>) -> Ve
         }
     }
     for namespace in state.namespaces().filter(|it| is_selected(&it.name)) {
-        let (name, quotas) = (&namespace.name, namespaces::exhausted_quotas(state, namespace));
+        let name = &namespace.name;
+        let quotas = namespaces::exhausted_quotas(state, namespace);
         if !quotas.is_empty() {
             let message = format!("namespace {name} is over its quota: {}", quotas.join(", "));
             problems.push(warning(

@@ -122,11 +122,9 @@ fn drain_problem(state: &State, node: &Node) -> Option<Problem> {
 fn rescheduling_pause_problem(state: &State, now: Timestamp) -> Option<Problem> {
     let rescheduling_pause = liveness::rescheduling_pause_from_state(state, now)
         .filter(|rescheduling_pause| rescheduling_pause.until.is_none())?;
-    let (silent, nodes, pause_secs) = (
-        rescheduling_pause.unresponsive_nodes,
-        rescheduling_pause.nodes,
-        liveness::RESCHEDULING_PAUSE.as_secs(),
-    );
+    let silent = rescheduling_pause.unresponsive_nodes;
+    let nodes = rescheduling_pause.nodes;
+    let pause_secs = liveness::RESCHEDULING_PAUSE.as_secs();
     let suspects = || state.nodes().filter(|node| node.status == NodeStatus::Suspect);
     // Use a different message after a cluster restore, since nodes then return only if an administrator rejoins them.
     let (text, command) = if suspects().any(|node| is_dropped_from_raft(node)) {

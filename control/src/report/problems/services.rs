@@ -138,8 +138,8 @@ fn dependency_problem(
 
 fn job_deadline_problem(state: &State, service: &Service) -> Option<SlotProblem> {
     let since = service.expired_at?;
-    let (completed, total) =
-        (convergence::completed_slot_count(state, service), convergence::total_task_count(state, service));
+    let completed = convergence::completed_slot_count(state, service);
+    let total = convergence::total_task_count(state, service);
     if completed >= total {
         return None;
     }

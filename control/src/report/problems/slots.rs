@@ -160,7 +160,9 @@ impl<'a> SlotInspector<'a> {
             if was_stable {
                 break;
             }
-            (streak.count, streak.since, was_stable) = (streak.count + 1, task.status.at, stable(task));
+            streak.count += 1;
+            streak.since = task.status.at;
+            was_stable = stable(task);
         }
         // If the slot's failure counter exceeds what its retained tasks show, use the counter, and take the streak's
         // start time from the events.
@@ -239,7 +241,8 @@ impl<'a> SlotInspector<'a> {
         if task.node.is_some() || task.note.is_empty() {
             return None;
         }
-        let (name, since) = (self.display_name(task), Some(task.status.at));
+        let name = self.display_name(task);
+        let since = Some(task.status.at);
         let (kind, text) = match self.unreachable_volume_node(task) {
             Some(node) => {
                 let volumes = self.describe_local_data(task);
@@ -309,7 +312,8 @@ impl<'a> SlotInspector<'a> {
     /// Reports a task that waits for its lost node to return instead of being rescheduled.
     fn pinned_to_lost_node(&self, task: &Task) -> Option<SlotProblem> {
         let node = self.state.node_of_task(task)?;
-        let (name, host) = (self.display_name(task), &node.hostname);
+        let name = self.display_name(task);
+        let host = &node.hostname;
         let volumes = self.describe_local_data(task);
         let (kind, text) = match volumes.as_str() {
             "" => (
@@ -329,7 +333,8 @@ impl<'a> SlotInspector<'a> {
 
     /// Reports a task that is slow to start, or is running but not ready.
     fn starting_problem(&self, task: &Task) -> Option<SlotProblem> {
-        let (name, status) = (self.display_name(task), &task.status);
+        let name = self.display_name(task);
+        let status = &task.status;
         if task.observed == Observed::Running || status.health == Health::Unhealthy {
             let reason = task.status_text();
             let text = match task

@@ -7,7 +7,8 @@ use crate::state::State;
 use crate::time::Timestamp;
 
 pub(crate) fn sync_problems(state: &State, sync: &GitSync, now: Timestamp) -> Vec<Problem> {
-    let (name, mut problems) = (&sync.name, Vec::new());
+    let name = &sync.name;
+    let mut problems = Vec::new();
     let mut add = |severity, since, message: &str| {
         problems.push(Problem {
             severity,

@@ -12,7 +12,8 @@ const DAY: u64 = 24 * 3600;
 fn a_certificate_is_reported_when_its_renewal_is_overdue_and_when_it_has_expired() {
     let node = || Subject::Node("n1".into(), NodeId(1));
     let output = |subject, life: u64, left: i64| {
-        let (start, days) = (1_000 * DAY, life);
+        let start = 1_000 * DAY;
+        let days = life;
         let now = (start + days * DAY).saturating_add_signed(-left);
         let problem = expiry_problem(subject, &(start..start + days * DAY), Timestamp(now * 1000))?;
         let since = problem.since.map(|at| now - at.0 / 1000)?;
@@ -79,7 +80,8 @@ fn of_many_problems_the_worst_are_listed_and_all_are_counted() {
     let mut testbed = Testbed::new();
     testbed.node("n1", 1 << 20);
     for number in 0..LISTED_MAX + 20 {
-        let (name, wants) = (format!("s{number}"), number % 2);
+        let name = format!("s{number}");
+        let wants = number % 2;
         let mut service = spec(&name, 1);
         if wants == 1 {
             std::sync::Arc::make_mut(&mut service.task).resources.reservations.memory_bytes = 1 << 50;

@@ -87,7 +87,9 @@ fn rejected_payload_problem(state: &State, service: &Service) -> Option<(Kind, T
     service.spec.task.content_files().filter(|_| !service.spec.mode.is_job()).find_map(|file| {
         let content = state.content(file.content)?;
         content.rejected_payloads().find(|it| *it == file.payload && !one_shot::keeps_its_data(state, service))?;
-        let (kind, name, version) = (content.kind, &content.name, file.version);
+        let kind = content.kind;
+        let name = &content.name;
+        let version = file.version;
         let text = format!("uses version {version} of {kind} {name}, which a canary rejected; `rswarm {kind} update` replaces it");
         Some((Kind::Canary, content.meta.updated_at, text))
     })
@@ -98,7 +100,9 @@ fn rejected_payload_problem(state: &State, service: &Service) -> Option<(Kind, T
 fn outdated_payload_problem(state: &State, service: &Service) -> Option<(Kind, Timestamp, String)> {
     let file = state.files_outdated_by_canary_rollback(service).next()?;
     let content = state.content(file.content)?;
-    let (kind, name, version) = (content.kind, &content.name, file.version);
+    let kind = content.kind;
+    let name = &content.name;
+    let version = file.version;
     let text = format!(
         "its canary was rolled back, so it still uses version {version} of {kind} {name}; repeat `rswarm {kind} update`"
     );

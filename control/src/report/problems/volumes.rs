@@ -20,7 +20,8 @@ pub(super) fn all_volume_problems(state: &State) -> Vec<Problem> {
 
 fn volume_problems(state: &State, listing: &VolumeListing) -> Vec<Problem> {
     let Some(volume) = &listing.volume else { return Vec::new() };
-    let (what, name) = (volume.describe(), &volume.name);
+    let what = volume.describe();
+    let name = &volume.name;
     let host = |node| state.node(node).map(|node| node.hostname.as_str());
     let mut problems = Vec::new();
     let mut add = |severity, since, text| {
@@ -120,8 +121,8 @@ fn unpinned_path_problem(state: &State, service: &Service) -> Option<Problem> {
         "may restart on a node without the files in {path}; add `scope=node` to the mount to keep it on its node, or \
          `scope=shared` if all nodes share that path"
     );
-    let (subject, command) =
-        (Subject::Service(spec.name.clone(), service.id), format!("rswarm service inspect {}", spec.name));
+    let subject = Subject::Service(spec.name.clone(), service.id);
+    let command = format!("rswarm service inspect {}", spec.name);
     Some(Problem {
         severity: Severity::Warning,
         kind: Kind::Volume,

@@ -67,7 +67,8 @@ pub(super) fn protection_gaps<'a>(
         let (other, first) = open.first()?;
         let suffix = if open.len() > 1 { format!(", nor {} more", open.len() - 1) } else { String::new() };
         let first = if same_namespace(name, other) { describe_route(first) } else { "a route".to_owned() };
-        let (guard, other) = (describe_route(guard), describe_for(name, "service", other));
+        let guard = describe_route(guard);
+        let other = describe_for(name, "service", other);
         let text = format!(
             "service {name}: {guard} does not protect {first} of {other}, which takes precedence{suffix}"
         );
@@ -127,7 +128,8 @@ pub fn describe_settings_effects(
     before: &[ServiceRoutes<'_>],
     after: &[ServiceRoutes<'_>],
 ) -> Vec<(String, String)> {
-    let (old_router, router) = (http::build_router(before), http::build_router(after));
+    let old_router = http::build_router(before);
+    let router = http::build_router(after);
     let routes = before.iter().flat_map(|routed| routed.routes.iter().map(|route| (routed.service, route)));
     let warnings =
         routes.filter(|(_, route)| route.blocked_reason().is_none()).filter_map(|(service, route)| {

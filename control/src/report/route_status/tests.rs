@@ -38,7 +38,8 @@ fn enabled(labels: Option<LabelSettings>) -> Settings {
 
 /// Each route with its port and its problem.
 fn listed(testbed: &Testbed, certificates: &[ParsedCertificate]) -> Vec<String> {
-    let (state, all) = (&testbed.state, http::routed_services(&testbed.state));
+    let state = &testbed.state;
+    let all = http::routed_services(&testbed.state);
     let settings = &state.cluster().expect("a cluster").settings;
     let inspector = RouteInspector::new(state, settings, &all, certificates, testbed.now);
     let routes = all.iter().flat_map(|routed| routed.routes.iter().map(|route| (routed.service, route)));
@@ -250,7 +251,8 @@ fn protection_that_is_bypassed_or_removed_gets_a_warning() {
 
     let site = testbed.service(native("site", &["b.test", "b.test/x,allow=::1", "c.test,redirect=/login"]));
     assert!(service_warnings(&testbed.state, site)[0].contains("redirects to itself"));
-    let (state, disabled) = (&testbed.state, Settings::default());
+    let state = &testbed.state;
+    let disabled = Settings::default();
     let warnings =
         settings_warnings(&http::routed_services(state), &http::routed_services_with(state, &disabled));
     assert!(
@@ -304,7 +306,8 @@ fn the_passwords_of_a_route_stay_usable_and_reach_gateways() {
             other => panic!("{other:?}"),
         }
     });
-    let (kind, content) = (ContentKind::Secret, "users".to_owned());
+    let kind = ContentKind::Secret;
+    let content = "users".to_owned();
     let secret = ContentSpec { kind, name: content.clone(), payload: good, ..ContentSpec::default() };
     testbed.submit(&Admit::CreateContent(secret)).expect("a secret");
     assert_eq!(testbed.message(&create), "done");

@@ -68,7 +68,9 @@ fn current_route_warnings(
     routed: &ServiceRoutes<'_>,
     has_user_certificate: bool,
 ) -> Vec<String> {
-    let (state, settings, service) = (inspector.state, inspector.settings, routed.service);
+    let state = inspector.state;
+    let settings = inspector.settings;
+    let service = routed.service;
     let uncertified =
         routed.routes.iter().filter(|it| it.requires_tls() && !has_user_certificate).filter_map(|route| {
             let host =

@@ -59,11 +59,13 @@ pub fn browser_identity(state: &State, key: &str, secret_hash: &str) -> Option<I
 }
 
 pub(super) fn log_in(state: &State, action: &AccountAction, login: &BrowserLogin) -> Changes {
-    let (new, now) = (&login.session, action.now);
+    let new = &login.session;
+    let now = action.now;
     if is_retry(state, new)? {
         return Ok(Vec::new());
     }
-    let (name, mut session) = (account_name(new), new_session(new, TTL_MAX, now));
+    let name = account_name(new);
+    let mut session = new_session(new, TTL_MAX, now);
     let account = match &login.credential {
         BrowserCredential::User(credential) => {
             let (user, groups) = authenticate(state, action, name, credential)?;
@@ -100,7 +102,8 @@ pub(super) fn create_link(
     new: &NewSession,
     ttl: Option<Duration>,
 ) -> Changes {
-    let (actor, now) = (&action.actor, action.now);
+    let actor = &action.actor;
+    let now = action.now;
     if is_retry(state, new)? {
         return Ok(Vec::new());
     }

@@ -70,7 +70,8 @@ fn without_grants(mut account: Account, is_removed: impl Fn(&Grant) -> bool) -> 
 
 /// Rejects changes that take away the last user or group that can log in as a cluster admin.
 pub(super) fn check_last_admin(state: &State, changes: &[Change]) -> Result<(), Rejection> {
-    let (admin, oidc) = (Grant::new(AccessRole::Admin, ALL_NAMESPACES), state.oidc_settings());
+    let admin = Grant::new(AccessRole::Admin, ALL_NAMESPACES);
+    let oidc = state.oidc_settings();
     let is_admin = |it: &Account| {
         let has_issuer = it.issuer.is_empty() || oidc.is_some_and(|oidc| oidc.issuer == it.issuer);
         let can_log_in =

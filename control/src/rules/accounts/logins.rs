@@ -69,7 +69,9 @@ pub fn server_ips(state: &State, now: WallTime) -> BTreeSet<IpAddr> {
 }
 
 pub(super) fn log_in(state: &State, action: &AccountAction, login: &Login) -> Changes {
-    let (name, now, ttl) = (&login.user, action.now, check_ttl(login.ttl)?);
+    let name = &login.user;
+    let now = action.now;
+    let ttl = check_ttl(login.ttl)?;
     let existing = find(state, User, name).ok();
     // Accept a retry without authenticating again: it yields a certificate for the same key and session, which is
     // useless to anyone else.
@@ -104,7 +106,8 @@ pub(super) fn authenticate(
     name: &str,
     credential: &LoginCredential,
 ) -> Result<(Account, Vec<String>), Rejection> {
-    let (existing, now) = (find(state, User, name).ok(), action.now);
+    let existing = find(state, User, name).ok();
+    let now = action.now;
     let (user, groups) = match credential {
         LoginCredential::OneTimeToken { secret_hash, ca_hash } => {
             (redeem_one_time_token(existing, secret_hash, ca_hash, now)?, Vec::new())
@@ -251,7 +254,9 @@ pub(super) fn check_roles(
     session: &LoginSession,
     credential: &LoginCredential,
 ) -> Result<(), Rejection> {
-    let (name, home, grants) = (user.name(), &session.home_namespace, session_grants(state, user, session));
+    let name = user.name();
+    let home = &session.home_namespace;
+    let grants = session_grants(state, user, session);
     // Reject OIDC users who have no role, or anyone with an ID token from a public provider could fill the user table.
     if grants.is_empty() && !user.issuer.is_empty() {
         if matches!(credential, LoginCredential::Oidc { omits_groups: true, .. }) {

@@ -30,7 +30,9 @@ pub(super) fn new_account(
     kind: AccountKind,
     name: &str,
 ) -> Result<Account, Rejection> {
-    let (key, kind_name, actor) = (kind.key(name), kind.word(), &action.actor);
+    let key = kind.key(name);
+    let kind_name = kind.word();
+    let actor = &action.actor;
     if state.account(&key).is_some() {
         return Err(Rejection::AlreadyExists(format!("{kind_name} {name} already exists")));
     }

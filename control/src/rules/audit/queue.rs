@@ -86,7 +86,8 @@ impl Client {
                 .position(|it| it.action == record.action && it.namespace == record.namespace)
         };
         if find(&record).is_none() && self.aggregates.len() >= AGGREGATES_MAX {
-            (record.action, record.namespace) = (VARIOUS.into(), String::new());
+            record.action = VARIOUS.into();
+            record.namespace = String::new();
         }
         let Some(position) = find(&record) else { return self.aggregates.push(record) };
         let sum = &mut self.aggregates[position];

@@ -45,9 +45,10 @@ pub fn find_solver(state: &State, host: &str) -> Option<DnsSolver> {
     });
     let secrets = state.contents().filter(|content| content.kind == ContentKind::Secret);
     let providers = secrets.filter_map(|secret| {
-        let (name, match_length) =
-            (secret.labels.get(SOLVER_LABEL)?.clone(), match_length(&secret.labels, host)?);
-        let (token, server) = (secret.current_version().1.payload, secret.labels.get(SERVER_LABEL).cloned());
+        let name = secret.labels.get(SOLVER_LABEL)?.clone();
+        let match_length = match_length(&secret.labels, host)?;
+        let token = secret.current_version().1.payload;
+        let server = secret.labels.get(SERVER_LABEL).cloned();
         Some((match_length, DnsSolver::Provider { name, token, server }))
     });
     let first = commands.chain(providers).min_by_key(|(match_length, _)| Reverse(*match_length));

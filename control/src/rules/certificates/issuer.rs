@@ -122,12 +122,13 @@ pub fn internal_ca(state: &State) -> Option<&Arc<Content>> {
 /// CA or account. Certificates with no recorded CA are attributed to the previous CA, so that they are reissued.
 pub(crate) fn apply_settings_change(state: &State, before: &Settings, after: &Settings) -> Vec<Change> {
     let changed = state.certificates().filter_map(|record| {
-        let (old_issuer, new_issuer) =
-            (select_issuer(state, before, &record.host).ok(), select_issuer(state, after, &record.host).ok());
+        let old_issuer = select_issuer(state, before, &record.host).ok();
+        let new_issuer = select_issuer(state, after, &record.host).ok();
         let mut next = HostCertificate { failure: None, ..HostCertificate::clone(record) };
         let old_issuer_id = old_issuer.map(|it| it.id(state));
         if old_issuer_id != new_issuer.map(|it| it.id(state)) {
-            (next.order, next.ordered) = (None, Vec::new());
+            next.order = None;
+            next.ordered = Vec::new();
             if next.issuer.is_empty() && next.secret.is_some() {
                 next.issuer = old_issuer_id.unwrap_or_default();
             }

@@ -119,9 +119,13 @@ impl HostCertificate {
         renew_at: Timestamp,
         now: Timestamp,
     ) -> Self {
-        (self.order, self.failure, self.is_requested) = (None, None, false);
-        (self.secret, self.issued_at) = (Some(secret), now);
-        (self.expires_at, self.renew_at) = (expires_at, renew_at);
+        self.order = None;
+        self.failure = None;
+        self.is_requested = false;
+        self.secret = Some(secret);
+        self.issued_at = now;
+        self.expires_at = expires_at;
+        self.renew_at = renew_at;
         self
     }
 

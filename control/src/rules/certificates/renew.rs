@@ -62,8 +62,8 @@ pub fn request_renewal(state: &State, host: &str, now: Timestamp) -> Result<Chan
     ];
     let wait = allowed_at.into_iter().max().unwrap_or_default().since(now);
     if !wait.is_zero() {
-        let (minutes, cause) =
-            (wait.as_secs().div_ceil(60).max(1), limit.map(|it| format!(": {}", it.message)));
+        let minutes = wait.as_secs().div_ceil(60).max(1);
+        let cause = limit.map(|it| format!(": {}", it.message));
         let reason = format!(
             "{host}: a rate limit allows the next order in {minutes} min{}",
             cause.unwrap_or_default()

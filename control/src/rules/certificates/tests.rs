@@ -68,7 +68,8 @@ fn route_hosts_need_certificates_unless_users_provide_them() {
 #[test]
 fn failing_orders_stay_below_ca_rate_limits() {
     let mut testbed = cluster(&["a.test"]);
-    let (began, mut ordered) = (testbed.now, Vec::new());
+    let began = testbed.now;
+    let mut ordered = Vec::new();
     while testbed.now.since(began) < 3 * DAY {
         let due = poll_due_work(&testbed);
         if due.hosts_to_order.is_empty() {
@@ -197,7 +198,8 @@ fn a_new_leader_resumes_an_order() {
     testbed.pass(DAY);
     testbed.tick();
     assert!(testbed.state.payload(key).is_some(), "the certificate will need its key");
-    let (now, error) = (testbed.now, OrderError { is_final: true, ..OrderError::default() });
+    let now = testbed.now;
+    let error = OrderError { is_final: true, ..OrderError::default() };
     let before = testbed.state.clone();
     record(&mut testbed, "a.test", |known| known.with_failure(&error, now));
     assert!(followed(&before, &testbed.state, node).is_empty());
@@ -225,7 +227,8 @@ fn a_certificate_is_renewed_when_the_ca_advises_or_after_two_thirds_of_its_life(
 /// A cluster whose host `a.test` has a certificate from an unrecorded CA, which is renewed after 60 days.
 fn certified() -> (Testbed, ContentId) {
     let mut testbed = cluster(&["a.test"]);
-    let ((id, _), now) = (secret(&mut testbed, Default::default()), testbed.now);
+    let (id, _) = secret(&mut testbed, Default::default());
+    let now = testbed.now;
     record(&mut testbed, "a.test", |it| {
         it.begin(PayloadId(1), now).issue(id, now.after(90 * DAY), now.after(60 * DAY), now)
     });
@@ -256,7 +259,8 @@ fn renewal_follows_the_wall_clock_and_the_cas_advice_without_a_loop() {
     let (mut testbed, id) = certified();
     assert_eq!(due_work(&testbed.state, &BTreeSet::new(), testbed.now, 62 * DAY).hosts_to_order, ["a.test"]);
     record(&mut testbed, "a.test", |known| HostCertificate { renew_at: Timestamp(1), ..known });
-    let (began, mut orders) = (testbed.now, 0);
+    let began = testbed.now;
+    let mut orders = 0;
     assert_eq!(poll_due_work(&testbed).hosts_to_order, ["a.test"], "the window is in the past");
     while testbed.now.since(began) < DAY / 2 {
         let now = testbed.now;
@@ -349,7 +353,8 @@ fn failures_are_shown_at_once_without_a_certificate_and_after_days_with_one() {
     let now = testbed.now;
     record(&mut testbed, "a.test", |known| known.with_failure(&error, now));
     assert_eq!(output(&testbed), ["a.test has no certificate: no address; retrying in 2 min"]);
-    let (expires_at, renew_at) = (now.after(9 * DAY), now);
+    let expires_at = now.after(9 * DAY);
+    let renew_at = now;
     let (id, _) = secret(&mut testbed, Default::default());
     record(&mut testbed, "a.test", |known| known.issue(id, expires_at, renew_at, now));
     record(&mut testbed, "a.test", |known| known.with_failure(&error, now));
@@ -475,7 +480,8 @@ fn secret(testbed: &mut Testbed, labels: crate::model::Labels) -> (ContentId, Pa
     else {
         panic!("no payload");
     };
-    let (kind, name) = (crate::model::ContentKind::Secret, "x".to_owned());
+    let kind = crate::model::ContentKind::Secret;
+    let name = "x".to_owned();
     let secret = crate::admission::ContentSpec { kind, name, labels, template: false, payload };
     let Ok(RequestResult::Content(id)) = testbed.submit(&Request::CreateContent(secret)) else {
         panic!("no secret")
@@ -488,7 +494,8 @@ fn a_domains_certificate_that_was_imported_is_renewed_for_its_hosts() {
     let mut testbed = cluster(&["x.a.test", "y.a.test"]);
     let (id, _) = secret(&mut testbed, Default::default());
     let now = testbed.now;
-    let (expires_at, renew_at) = (now.after(90 * DAY), now.after(60 * DAY));
+    let expires_at = now.after(90 * DAY);
+    let renew_at = now.after(60 * DAY);
     record(&mut testbed, "*.a.test", |known| known.issue(id, expires_at, renew_at, now));
     assert_eq!(poll_due_work(&testbed).hosts_to_order, ["x.a.test", "y.a.test"], "it cannot be renewed");
     testbed.service(dns_service("dns", "a.test"));

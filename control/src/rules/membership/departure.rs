@@ -94,7 +94,8 @@ mod tests {
     fn no_demotion_removal_or_leave_ends_a_working_quorum() {
         for (letters, expected) in CASES {
             let mut testbed = Testbed::new();
-            let (mut voters, mut working) = (Voters::new(), BTreeSet::new());
+            let mut voters = Voters::new();
+            let mut working = BTreeSet::new();
             let mut nodes = Vec::new();
             for (id, letter) in (10..).map(RaftId).zip(letters.chars()) {
                 let node = testbed.node(&format!("n{id}"), 64);

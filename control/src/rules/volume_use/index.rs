@@ -165,7 +165,8 @@ impl VolumeIndex {
         name: &str,
         links: impl Fn(&VolumeUse) -> bool,
     ) -> (Vec<&VolumeSlot>, BTreeSet<String>) {
-        let (mut units, mut names) = (BTreeSet::new(), BTreeSet::from([name.to_owned()]));
+        let mut units = BTreeSet::new();
+        let mut names = BTreeSet::from([name.to_owned()]);
         let mut open = vec![name];
         while let Some(name) = open.pop() {
             for (position, used) in self.users_by_volume.get(name).into_iter().flatten() {

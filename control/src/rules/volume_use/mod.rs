@@ -199,7 +199,9 @@ impl Volume {
 
     /// Explains why the volume has no home node (the node with its current copy), and how to fix that.
     pub(crate) fn describe_missing_home(&self, state: &State) -> String {
-        let (what, name, former) = (self.describe(), &self.name, &self.former_home);
+        let what = self.describe();
+        let name = &self.name;
+        let former = &self.former_home;
         let has_copy = |node: &&Arc<Node>| state.copies_on(node.id).any(|copy| copy.name == *name);
         let holders = || list(state.nodes().filter(has_copy).map(|node| &node.hostname));
         match self.state {
@@ -236,7 +238,9 @@ impl Volume {
 
     /// Places the volume on `home` and keeps its current generation.
     pub(crate) fn with_restored_home(self, home: NodeId, now: Timestamp) -> Self {
-        let (scope, state, former_home) = (VolumeScope::Single, VolumeState::Placed, String::new());
+        let scope = VolumeScope::Single;
+        let state = VolumeState::Placed;
+        let former_home = String::new();
         Self { scope, state, home: Some(home), placed_at: now, former_home, has_group: false, ..self }
     }
 }
@@ -293,12 +297,15 @@ fn host_path_use(
     let is_own = slot != Slot::Replica(1) && !service.spec.mode.is_job() && !shares_between_replicas(service);
     let name =
         if is_own { format!("{}.{slot}:{path}", service.spec.name) } else { format!("{owner}:{path}") };
-    let (source, kind) = (source.to_owned(), VolumeKind::HostPath);
+    let source = source.to_owned();
+    let kind = VolumeKind::HostPath;
     Some(VolumeUse { name, source, kind, is_writable: true, in_placement_group: true, per_node: false })
 }
 
 fn anonymous_volume_use(name: &str, slot: Slot) -> Option<VolumeUse> {
-    let (name, source, kind) = (name.to_owned(), String::new(), VolumeKind::Anonymous);
+    let name = name.to_owned();
+    let source = String::new();
+    let kind = VolumeKind::Anonymous;
     slot.node().is_none().then_some(VolumeUse {
         name,
         source,

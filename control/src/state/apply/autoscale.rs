@@ -70,7 +70,8 @@ impl Transaction {
 
     fn record_scale_decision(&self, autoscale: &mut Autoscale, to: u32, reason: &str, author: Option<&str>) {
         let from = std::mem::replace(&mut autoscale.replicas, to);
-        let (reason, author) = (reason.to_owned(), author.map(str::to_owned));
+        let reason = reason.to_owned();
+        let author = author.map(str::to_owned);
         autoscale.decisions.push(ScaleDecision { at: self.proposed_at, from, to, reason, author });
         let surplus = autoscale.decisions.len().saturating_sub(Autoscale::DECISIONS_MAX);
         autoscale.decisions.drain(..surplus);

@@ -23,7 +23,8 @@ fn rewind_timestamps(mut snapshot: Snapshot, now: Timestamp) -> Snapshot {
     // Keep each certificate's original expiry and renewal times, since they are based on the CA's clock.
     for (moved, before) in snapshot.certificates.iter_mut().zip(certificates) {
         let moved = Arc::make_mut(moved);
-        (moved.expires_at, moved.renew_at) = (before.expires_at, before.renew_at);
+        moved.expires_at = before.expires_at;
+        moved.renew_at = before.renew_at;
     }
     snapshot
 }
@@ -86,7 +87,8 @@ mod tests {
         let began = testbed.now;
         testbed.upgrade();
         testbed.pass(180 * MINUTE);
-        let (ahead, expires_at) = (testbed.now, testbed.now.after(129_600 * MINUTE));
+        let ahead = testbed.now;
+        let expires_at = testbed.now.after(129_600 * MINUTE);
         let busy = OrderError { pause: Some(10 * MINUTE), is_final: true, ..OrderError::default() };
         let failed = HostCertificate::new("a.test").begin(PayloadId(1), ahead).with_failure(&busy, ahead);
         let issued = HostCertificate::new("b.test").issue(ContentId(1), expires_at, expires_at, ahead);
@@ -97,7 +99,8 @@ mod tests {
         testbed.tick();
         let now = testbed.now;
         let existing = |host| testbed.state.certificate(host).expect("it is remembered").clone();
-        let (failed, issued) = (existing("a.test"), existing("b.test"));
+        let failed = existing("a.test");
+        let issued = existing("b.test");
         assert_eq!(failed.ordered, [now]);
         let failure = failed.failure.as_ref().expect("it has failed");
         assert_eq!((failure.since, failure.at, failure.retry_at), (now, now, now.after(10 * MINUTE)));

@@ -29,7 +29,8 @@ impl Transaction {
             return stale_error(format!("the {} {} was created concurrently", content.kind, content.name));
         }
         let first = self.content_version(content.current_version().1.payload)?;
-        let (versions, declaration) = (BTreeMap::from([(1, first)]), None);
+        let versions = BTreeMap::from([(1, first)]);
+        let declaration = None;
         let content = Content { meta, versions, declaration, ..content.clone() };
         self.record_event(Object::Content(content.id), EventKind::Created);
         self.state.put_content(Arc::new(content));

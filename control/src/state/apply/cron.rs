@@ -30,7 +30,9 @@ impl Transaction {
             },
             None => CronJob::new(spec.clone(), template.clone()),
         };
-        (job.version, job.updated_at, job.declaration) = (self.index, self.proposed_at, declaration.cloned());
+        job.version = self.index;
+        job.updated_at = self.proposed_at;
+        job.declaration = declaration.cloned();
         self.state.cron_jobs.insert(name.clone(), Arc::new(job));
         Ok(())
     }
@@ -50,7 +52,8 @@ impl Transaction {
         let job = self.cron_job_mut(name)?;
         job.stopped = false;
         if job.suspended != suspended {
-            (job.suspended, job.next) = (suspended, None);
+            job.suspended = suspended;
+            job.next = None;
         }
         Ok(())
     }
@@ -76,7 +79,9 @@ impl Transaction {
         if job.suspended || job.next != expected {
             return stale_error(format!("the schedule of cron job {name} has changed"));
         }
-        (job.next, job.created_at, job.missed) = (next, anchor, job.missed.saturating_add(missed));
+        job.next = next;
+        job.created_at = anchor;
+        job.missed = job.missed.saturating_add(missed);
         Ok(())
     }
 

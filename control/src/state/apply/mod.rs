@@ -106,7 +106,8 @@ impl Transaction {
                 self.update_cluster(*version, |cluster| cluster.tokens = tokens.clone())
             }
             Change::SetUnlockKey { version, key, key_id } => self.update_cluster(*version, |cluster| {
-                (cluster.unlock_key, cluster.unlock_key_id) = (key.clone(), key_id.clone());
+                cluster.unlock_key = key.clone();
+                cluster.unlock_key_id = key_id.clone();
             }),
             Change::NoteLock { node, key_id } => {
                 self.record_manager_unlock_key(*node, key_id);
@@ -318,7 +319,8 @@ impl Transaction {
         version: u64,
         change: impl FnOnce(&mut Cluster),
     ) -> Result<(), StaleProposal> {
-        let (index, at) = (self.index, self.proposed_at);
+        let index = self.index;
+        let at = self.proposed_at;
         let Some(cluster) = self.state.cluster.as_mut() else { return stale_error("there is no cluster") };
         if cluster.meta.version != version {
             return stale_error("the cluster has changed");

@@ -201,7 +201,8 @@ impl Transaction {
     }
 
     fn change_node(&mut self, id: NodeId, change: impl FnOnce(&mut Node)) -> Result<(), StaleProposal> {
-        let (index, at) = (self.index, self.proposed_at);
+        let index = self.index;
+        let at = self.proposed_at;
         let Some(node) = self.state.nodes.get_mut(&id) else {
             return stale_error(format!("node {id} is gone"));
         };

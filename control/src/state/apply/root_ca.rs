@@ -10,7 +10,8 @@ use std::sync::Arc;
 impl Transaction {
     pub(super) fn begin_rotation(&mut self, version: u64, rotation: &Rotation) -> Result<(), StaleProposal> {
         self.update_cluster(version, |cluster| {
-            let (trusted_by, moved) = (BTreeSet::new(), BTreeSet::new());
+            let trusted_by = BTreeSet::new();
+            let moved = BTreeSet::new();
             cluster.rotation =
                 Some(Box::new(Rotation { signs: false, trusted_by, moved, ..rotation.clone() }));
         })

@@ -18,9 +18,13 @@ impl Transaction {
             return stale_error("the service's id does not match its object number");
         }
         self.check_service(service.id, &service.spec, &service.endpoint)?;
-        let (revision, spec_version) = (1, 1);
-        let (previous, update_status) = (Vec::new(), None);
-        let (spec_since, version_since, expired_at) = (self.proposed_at, self.proposed_at, None);
+        let revision = 1;
+        let spec_version = 1;
+        let previous = Vec::new();
+        let update_status = None;
+        let spec_since = self.proposed_at;
+        let version_since = self.proposed_at;
+        let expired_at = None;
         let service = Service {
             meta,
             spec_since,

@@ -27,15 +27,18 @@ impl Transaction {
         if let Some(config) = config.filter(|it| status.canary.is_none_or(|canary| canary.config != *it)) {
             let sequence = status.canary.map_or(0, |canary| canary.sequence + 1);
             status.canary = Some(Canary { config, phase: CanaryPhase::Starting, ready_at: None, sequence });
-            (status.since, status.message) =
-                (self.proposed_at, format!("canary at {}% is starting", config.weight));
+            status.since = self.proposed_at;
+            status.message = format!("canary at {}% is starting", config.weight);
         } else if first_updated(&new.spec) < first_updated(&old.spec)
             && status.stable.is_some()
             && status.state.is_complete()
         {
-            (status.state, status.message) = (UpdateState::Updating, "update in progress".into());
-            (status.since, status.completed_at) = (self.proposed_at, None);
-            (status.failed_task, status.automatic) = (None, false);
+            status.state = UpdateState::Updating;
+            status.message = "update in progress".into();
+            status.since = self.proposed_at;
+            status.completed_at = None;
+            status.failed_task = None;
+            status.automatic = false;
         }
     }
 
@@ -107,7 +110,8 @@ fn differs_only_in_payload(canary: &TaskSpec, stable: &TaskSpec, content: Conten
     let mut task = TaskSpec { force: stable.force, ..canary.clone() };
     for (_, file) in task.containers.iter_mut().flat_map(|it| it.options.content_files_mut()) {
         if let Some(stable_file) = stable.matching_content_file(file).filter(|it| it.content == content) {
-            (file.version, file.payload) = (stable_file.version, stable_file.payload);
+            file.version = stable_file.version;
+            file.payload = stable_file.payload;
         }
     }
     task == *stable

@@ -152,7 +152,8 @@ impl Transaction {
         if node.is_some_and(|node| self.state.node(node).is_none_or(|node| !node.accepts_tasks())) {
             return stale_error(format!("the node for task {id} does not accept tasks"));
         }
-        let (at, scheduling) = (self.proposed_at, service.spec.scheduling.unwrap_or_default());
+        let at = self.proposed_at;
+        let scheduling = service.spec.scheduling.unwrap_or_default();
         for victim in victims {
             let victim = self.require_task(*victim)?;
             let is_lower =
@@ -170,7 +171,8 @@ impl Transaction {
                 Actor::Managers,
                 reason::preemption_reason(&service, &victim),
                 |victim| {
-                    (victim.desired, victim.status.preempted_at) = (Desired::Shutdown, Some(at));
+                    victim.desired = Desired::Shutdown;
+                    victim.status.preempted_at = Some(at);
                 },
             )?;
         }
@@ -362,7 +364,8 @@ impl Transaction {
         why: Box<str>,
         change: impl FnOnce(&mut Task),
     ) -> Result<(), StaleProposal> {
-        let (index, at) = (self.index, self.proposed_at);
+        let index = self.index;
+        let at = self.proposed_at;
         let mut task = Task::clone(&*self.require_task(id)?);
         let before = (task.desired, task.observed);
         change(&mut task);

@@ -53,7 +53,8 @@ fn two_objects_never_get_one_number() {
         let request = crate::admission::Request::CreateService { spec: spec(name, 1), networks: vec![] };
         crate::admission::admit(&testbed.state, &request, testbed.now).expect("a good spec").0
     };
-    let (one, other) = (create(&testbed, "one"), create(&testbed, "other"));
+    let one = create(&testbed, "one");
+    let other = create(&testbed, "other");
     testbed.commit(one).expect("the first takes the number");
     testbed.commit(other).expect_err("the second has to ask again");
 }
@@ -73,7 +74,8 @@ fn reports_only_move_a_task_forward() {
 fn a_node_can_only_report_its_own_tasks() {
     let (mut testbed, service) = running();
     let tasks = testbed.tasks(service);
-    let (one, other) = (&tasks[0], &tasks[1]);
+    let one = &tasks[0];
+    let other = &tasks[1];
     let mut report = testbed.report_of(one.id, Observed::Failed);
     report.node = other.node.expect("it has a node");
     testbed.commit(vec![Change::Report(report)]).expect("reports are never stale");
@@ -84,7 +86,8 @@ fn a_node_can_only_report_its_own_tasks() {
 fn an_older_session_is_stale() {
     let mut testbed = Testbed::new();
     let node = testbed.node("n1", 1024);
-    let (hostname, addr) = ("n1".to_owned(), "192.0.2.9:2377".to_owned());
+    let hostname = "n1".to_owned();
+    let addr = "192.0.2.9:2377".to_owned();
     let open = Change::OpenSession { node, epoch: 1, hostname, addr, description: Description::default() };
     testbed.commit(vec![open]).expect_err("epoch 1 was taken when it joined");
 }
@@ -96,7 +99,8 @@ fn raft_ids_are_never_reused() {
     let mut seats = Vec::new();
     for role in [Role::Manager, Role::Worker, Role::Manager] {
         let version = testbed.state.node(node).expect("a member").meta.version;
-        let (availability, labels) = (Availability::Active, Labels::new());
+        let availability = Availability::Active;
+        let labels = Labels::new();
         testbed
             .commit(vec![Change::UpdateNode { node, version, role, availability, labels, taints: vec![] }])
             .expect("in time");
@@ -112,12 +116,14 @@ fn two_demotions_at_once_leave_a_manager() {
     let bootstrap_node = crate::admission::bootstrap_ids(init().id_seed).1;
     let set = |testbed: &Testbed, node, role| {
         let version = testbed.state.node(node).expect("a member").meta.version;
-        let (availability, labels) = (Availability::Active, Labels::new());
+        let availability = Availability::Active;
+        let labels = Labels::new();
         Change::UpdateNode { node, version, role, availability, labels, taints: vec![] }
     };
     let promote = set(&testbed, node, Role::Manager);
     testbed.commit(vec![promote]).expect("in time");
-    let (one, other) = (set(&testbed, bootstrap_node, Role::Worker), set(&testbed, node, Role::Worker));
+    let one = set(&testbed, bootstrap_node, Role::Worker);
+    let other = set(&testbed, node, Role::Worker);
     testbed.commit(vec![one]).expect("one manager is left");
     testbed.commit(vec![other]).expect_err("none would be left");
 }
@@ -180,7 +186,8 @@ fn former_specs_are_kept_up_to_a_limit() {
     for force in 1..=15 {
         let service = testbed.state.service(id).expect("it exists").clone();
         let spec = with_task(service.spec.clone(), |task| task.force = force);
-        let (version, endpoint) = (service.meta.version, service.endpoint.clone());
+        let version = service.meta.version;
+        let endpoint = service.endpoint.clone();
         let update = Change::UpdateService {
             service: id,
             version,
@@ -245,7 +252,8 @@ fn forcing_a_new_cluster_leaves_one_manager_and_rejoining_ones_get_new_raft_ids(
     let bootstrap_node = crate::admission::bootstrap_ids(init().id_seed).1;
     let node = |testbed: &Testbed, id| testbed.state.node(id).expect("a member").clone();
     let set = |testbed: &Testbed, role, availability| {
-        let (version, labels) = (node(testbed, other).meta.version, Labels::new());
+        let version = node(testbed, other).meta.version;
+        let labels = Labels::new();
         Change::UpdateNode { node: other, version, role, availability, labels, taints: vec![] }
     };
     let promote = set(&testbed, Role::Manager, Availability::Active);

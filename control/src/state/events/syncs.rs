@@ -17,7 +17,8 @@ impl EventCollector {
     }
 
     fn collect_sync_updates(&mut self, old: &GitSync, new: &GitSync) {
-        let (name, absent) = (&new.name, SyncedStack::default());
+        let name = &new.name;
+        let absent = SyncedStack::default();
         if (&old.spec, &old.secrets, old.paused) != (&new.spec, &new.secrets, new.paused) {
             self.add_sync_event(name, Action::Update, &[("paused", &new.paused.to_string())]);
         }
@@ -40,7 +41,9 @@ impl EventCollector {
         for (stack, now) in &new.stacks {
             let previous = old.stacks.get(stack).unwrap_or(&absent);
             if let Some((action, commit, message)) = stack_event(previous, now) {
-                let (stack, commit, state) = (local_name(stack), short_commit(commit), new.status_of(now));
+                let stack = local_name(stack);
+                let commit = short_commit(commit);
+                let state = new.status_of(now);
                 let details = [("stack", stack), ("commit", commit), ("state", state), ("message", message)];
                 self.add_sync_event(name, action, &details);
             }

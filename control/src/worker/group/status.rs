@@ -36,7 +36,8 @@ impl GroupStatus {
         if report.observed.is_terminal() {
             return;
         }
-        (report.pid, report.health) = (self.pid, self.health);
+        report.pid = self.pid;
+        report.health = self.health;
         report.ready.get_or_insert(self.is_ready);
         if !self.message.is_empty() {
             report.message.clone_from(&self.message.text);
@@ -90,8 +91,9 @@ impl Group {
                     *text = StatusMessage::new(reason, &detail);
                 }
             }
-            let (restarts, exit_code, last_exit) =
-                (history.restarts, history.exit_code, history.last_exit.clone());
+            let restarts = history.restarts;
+            let exit_code = history.exit_code;
+            let last_exit = history.last_exit.clone();
             status.containers.push(ContainerStatus { state, health, ready, restarts, exit_code, last_exit });
         }
         status
@@ -118,7 +120,8 @@ impl Group {
     }
 
     fn describe_problem(&self, index: usize, state: ContainerState) -> Option<(TaskReason, String)> {
-        let (spec, member) = (&self.spec.containers[index], &self.members[index]);
+        let spec = &self.spec.containers[index];
+        let member = &self.members[index];
         let name = &spec.name;
         Some(match &member.problem {
             Some(Observation::Preparing(awaited)) if !awaited.is_empty() => {

@@ -37,7 +37,8 @@ fn a_task_runs_when_it_is_healthy() {
 fn an_unhealthy_task_is_stopped_and_has_failed() {
     for mut worker in [starting(), running()] {
         let effects = worker.handle_observation(T1, Observation::Unhealthy("HTTP 503".into()));
-        let (grace, delay) = (Duration::from_secs(3), UNROUTE_TIMEOUT);
+        let grace = Duration::from_secs(3);
+        let delay = UNROUTE_TIMEOUT;
         assert!(effects.iter().any(|effect| effect.action == Action::Stop { task: T1, grace, delay }));
         assert_eq!(last(&worker).health, Health::Unhealthy);
         check(worker.handle_observation(T1, Observation::Healthy), expect![""]);

@@ -28,7 +28,8 @@ enum WriterState {
 impl BackupRun {
     /// Copies the whole volume while its writers run.
     pub(super) async fn pre_copy(&self, data: &Path) -> Result<StagedCopy> {
-        let (store, data) = (self.shared.host.store.clone(), data.to_owned());
+        let store = self.shared.host.store.clone();
+        let data = data.to_owned();
         let name = self.job.volume.clone();
         let staged = host_path::run(&self.job.volume, move || store.begin_staging(&name, &data))
             .await?
@@ -48,8 +49,12 @@ impl BackupRun {
         &self,
         mut staged: StagedCopy,
     ) -> Result<(StagedCopy, Duration)> {
-        let (host, volume, limit) = (&self.shared.host, &self.job.volume, self.spec.freeze_limit());
-        let (data, mut paused, mut last) = (host.store.data_path(volume)?, Duration::ZERO, limit);
+        let host = &self.shared.host;
+        let volume = &self.job.volume;
+        let limit = self.spec.freeze_limit();
+        let data = host.store.data_path(volume)?;
+        let mut paused = Duration::ZERO;
+        let mut last = limit;
         for _ in 0..FREEZE_ATTEMPTS {
             staged = self.catch_up(staged).await?;
             let writers = host.executor.volume_writers(volume, &data).await;
@@ -68,7 +73,8 @@ impl BackupRun {
             if let Some(frozen) = frozen {
                 return Ok((copied, paused + frozen));
             }
-            (staged, last) = (copied, started_at.elapsed());
+            staged = copied;
+            last = started_at.elapsed();
             paused += last.min(limit);
         }
         let took = if last > limit { format!(", the last of which took {last:.1?}") } else { String::new() };
@@ -84,8 +90,10 @@ impl BackupRun {
         &self,
         staged: StagedCopy,
     ) -> Result<(StagedCopy, Duration)> {
-        let (host, volume) = (&self.shared.host, &self.job.volume);
-        let (staged, data) = (self.catch_up(staged).await?, host.store.data_path(volume)?);
+        let host = &self.shared.host;
+        let volume = &self.job.volume;
+        let staged = self.catch_up(staged).await?;
+        let data = host.store.data_path(volume)?;
         self.handle.begin_step("stopping the writers", 0);
         let mut requested_at = None;
         let stopped = tokio::time::timeout(STOP_TIMEOUT, async {
@@ -130,7 +138,8 @@ impl BackupRun {
         mut staged: StagedCopy,
         writers: WriterState,
     ) -> Result<(StagedCopy, Option<Duration>)> {
-        let (handle, dropped) = (self.handle.clone(), CancellationToken::new());
+        let handle = self.handle.clone();
+        let dropped = CancellationToken::new();
         let _abort_on_drop = dropped.clone().drop_guard();
         let copied = host_path::run(&self.job.volume, move || {
             staged.copy_changes(matches!(writers, WriterState::Running), &|bytes| {

@@ -19,7 +19,8 @@ pub(super) async fn download_as_stale(
     sink: &Sink<pb::DownloadVolumeBackupStatus>,
 ) -> Result<()> {
     let source = request.source.context("the download request does not specify a backup source")?;
-    let (store, total_bytes) = (host.store.clone(), request.total_bytes);
+    let store = host.store.clone();
+    let total_bytes = request.total_bytes;
     let created = run_blocking(move || {
         check_free_space(store.directory(), total_bytes).and_then(|()| store.create_temporary_copy())
     });
@@ -36,7 +37,8 @@ pub(super) async fn download_as_stale(
             tokio::time::sleep(REPORT_INTERVAL).await;
         }
     };
-    let (repository, data) = (Repository::new(&host.access, &source, &request.volume), copy.data());
+    let repository = Repository::new(&host.access, &source, &request.volume);
+    let data = copy.data();
     let progress = Arc::new(move |bytes, _| counter.send_modify(|count| *count = bytes));
     tokio::select! {
         () = disconnected => return Ok(()),
@@ -45,11 +47,13 @@ pub(super) async fn download_as_stale(
         }
     }
 
-    let (store, name, now_ms) =
-        (host.store.clone(), request.target_volume.clone(), rswarm_base::clock::now().0);
+    let store = host.store.clone();
+    let name = request.target_volume.clone();
+    let now_ms = rswarm_base::clock::now().0;
     let generation = run_blocking(move || store.keep_as_stale(&name, copy, now_ms)).await?;
     if sink.send(Ok(status(Some(generation)))).await.is_err() {
-        let (store, step) = (host.store.clone(), CopyStep::Delete(CopyLocation::Stale, generation));
+        let store = host.store.clone();
+        let step = CopyStep::Delete(CopyLocation::Stale, generation);
         run_blocking(move || store.apply(&request.target_volume, step, now_ms, Vec::new)).await?;
     }
     Ok(())

@@ -84,7 +84,8 @@ impl BackupService {
         if let Some(existing) = runs.iter().find(|run| run.id == job.run) {
             return existing.clone();
         }
-        let (handle, previous) = (RunHandle::new(job.run), runs.first().cloned());
+        let handle = RunHandle::new(job.run);
+        let previous = runs.first().cloned();
         runs.insert(0, handle.clone());
         runs.truncate(REMEMBERED_RUNS_MAX);
         self.spawn(BackupRun { shared: self.0.clone(), handle: handle.clone(), job, spec }.execute(previous));
@@ -92,7 +93,8 @@ impl BackupService {
     }
 
     fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
-        let (stop, work) = (self.0.host.stop.clone(), Box::pin(work));
+        let stop = self.0.host.stop.clone();
+        let work = Box::pin(work);
         self.0.host.tracker.spawn(async move {
             tokio::select! {
                 () = work => {}
@@ -114,7 +116,8 @@ impl pb::backup_agent_server::BackupAgent for BackupService {
         }
         let spec = BackupSpec::try_from(job.spec.take().unwrap_or_default())
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
-        let (handle, (sink, responses)) = (self.find_or_start(job, spec), mpsc::channel(1));
+        let handle = self.find_or_start(job, spec);
+        let (sink, responses) = mpsc::channel(1);
         self.spawn(async move { handle.report_to(sink).await });
         Ok(Response::new(stream_from_channel(responses)))
     }
@@ -123,7 +126,8 @@ impl pb::backup_agent_server::BackupAgent for BackupService {
         &self,
         request: Request<pb::WatchBackupRequest>,
     ) -> Reply<pb::BackupAgentResponse> {
-        let (request, runs) = (request.into_inner(), locked(&self.0.runs));
+        let request = request.into_inner();
+        let runs = locked(&self.0.runs);
         if let Some(run) = runs.get(&request.volume).into_iter().flatten().find(|run| run.id == request.run) {
             run.cancel.cancel();
         }
@@ -138,7 +142,8 @@ impl pb::backup_agent_server::BackupAgent for BackupService {
         if !is_volume_name(&request.volume) || !is_volume_name(&request.target_volume) {
             return Err(Status::invalid_argument("invalid volume name"));
         }
-        let (shared, (sink, responses)) = (self.0.clone(), mpsc::channel(1));
+        let shared = self.0.clone();
+        let (sink, responses) = mpsc::channel(1);
         self.spawn(async move {
             if let Err(error) = download::download_as_stale(&shared.host, request, &sink).await {
                 let _ = sink.send(Err(Status::failed_precondition(describe(&error)))).await;

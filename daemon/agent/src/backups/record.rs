@@ -49,7 +49,8 @@ impl RunRecord {
     }
 
     pub(super) async fn save(&self, directory: &Path) -> Result<()> {
-        let (path, bytes) = (directory.join(format!("{}.pb", self.volume)), self.encode_to_vec());
+        let path = directory.join(format!("{}.pb", self.volume));
+        let bytes = self.encode_to_vec();
         run_blocking(move || write_atomically(&path, &bytes)).await
     }
 

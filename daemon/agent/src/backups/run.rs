@@ -66,13 +66,16 @@ impl BackupRun {
         }
         record.is_finished = true;
         record.save_or_warn(&self.shared.host.records_dir).await;
-        let (stored, error) = (record.result.stored.len(), &record.result.error);
+        let stored = record.result.stored.len();
+        let error = &record.result.error;
         tracing::info!(volume = record.volume, stored, error, "finished a backup");
         self.handle.status.send_modify(|status| status.result = Some(record.result));
     }
 
     async fn back_up(&self, record: &mut RunRecord) -> Result<()> {
-        let (shared, host, job) = (&self.shared, &self.shared.host, &self.job);
+        let shared = &self.shared;
+        let host = &self.shared.host;
+        let job = &self.job;
         let admitted = self.handle.report_if_slow("waiting for other backups on the node", async {
             Ok((shared.lock_service(&host.affected_service(job)).await, shared.run_permits.acquire().await?))
         });
@@ -147,7 +150,9 @@ impl BackupRun {
     }
 
     async fn run_before_hook(&self, record: &mut RunRecord) -> Result<()> {
-        let (host, spec, service) = (&self.shared.host, &self.spec, &self.job.hook_service);
+        let host = &self.shared.host;
+        let spec = &self.spec;
+        let service = &self.job.hook_service;
         if spec.before.is_empty() && spec.after.is_empty() {
             return Ok(());
         }
@@ -193,7 +198,8 @@ impl BackupRun {
     async fn upload_to_all(&self, tree: &Path, targets: &mut Targets<'_>, record: &mut RunRecord) {
         for (name, repository) in std::mem::take(targets) {
             self.handle.begin_step(&format!("uploading to {name}"), 0);
-            let (job, handle) = (&self.job, self.handle.clone());
+            let job = &self.job;
+            let handle = self.handle.clone();
             let snapshot = NewSnapshot {
                 time: WallTime(job.time_ms),
                 cluster: job.cluster.clone(),
@@ -238,7 +244,8 @@ impl BackupRun {
     }
 
     async fn check_generation(&self) -> Result<()> {
-        let (store, volume) = (self.shared.host.store.clone(), self.job.volume.clone());
+        let store = self.shared.host.store.clone();
+        let volume = self.job.volume.clone();
         let copies = run_blocking(move || store.copies_of(&volume)).await?;
         let copy = active_copy(&copies).filter(|copy| copy.generation == self.job.generation);
         let copy = copy

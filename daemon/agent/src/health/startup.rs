@@ -85,7 +85,8 @@ pub(super) fn spawn(
     if !is_liveness && !labels.contains_key(STARTUP_LABEL) {
         return StartupGate(None);
     }
-    let (checker, probe) = (checker(), decode_label::<pb::Readiness, Readiness>(labels, STARTUP_LABEL));
+    let checker = checker();
+    let probe = decode_label::<pb::Readiness, Readiness>(labels, STARTUP_LABEL);
     let (sender, receiver) = watch::channel(());
     checkers.spawn(async move {
         if let Err(message) = checker.start_up(probe).await {
@@ -132,9 +133,11 @@ impl HealthChecker {
         loop {
             sleep(delay).await;
             let started_at = Instant::now();
-            let (executor, id) = (self.executor.clone(), self.container.clone());
+            let executor = self.executor.clone();
+            let id = self.container.clone();
             let layer = rswarm_base::background::spawn_blocking(move || {
-                let (limit, used) = (layer_limit?, executor.writable_layer_bytes(&id)?);
+                let limit = layer_limit?;
+                let used = executor.writable_layer_bytes(&id)?;
                 (used > limit).then(|| {
                     format!(
                         "the container wrote {used} bytes, more than its ephemeral storage limit of {limit}"

@@ -34,7 +34,8 @@ type CpuTimes = BTreeMap<TaskId, (u64, Instant)>;
 impl LoadReporter {
     /// Sends periodic load reports until the agent stops.
     pub(super) async fn run(mut self) {
-        let (mut traffic, mut cpu_times) = (TrafficHistory::default(), CpuTimes::new());
+        let mut traffic = TrafficHistory::default();
+        let mut cpu_times = CpuTimes::new();
         loop {
             let assignment = self.assignment.borrow_and_update().clone();
             let routes = self.routes.borrow_and_update().clone();
@@ -73,13 +74,15 @@ impl LoadReporter {
         if assignment.autoscaled.is_empty() {
             return Vec::new();
         }
-        let (usage, now) = (self.executor.sample_usage().await, Instant::now());
+        let usage = self.executor.sample_usage().await;
+        let now = Instant::now();
         times.extend(usage.by_container.iter().filter_map(|(id, usage)| {
             let task = assignment.tasks.get(&parse_task_id(id)?)?;
             assignment.autoscaled.contains(&task.service).then_some((task.id, (usage.cpu_ns, now)))
         }));
         let samples = before.into_iter().filter_map(|(task, (before_ns, since))| {
-            let (used_ns, window) = (times.get(&task)?.0.checked_sub(before_ns)?, now - since);
+            let used_ns = times.get(&task)?.0.checked_sub(before_ns)?;
+            let window = now - since;
             let millicores = used_ns.checked_div(window.as_micros() as u64)?;
             let memory_bytes = usage.by_container.get(&task.to_string()).map(|usage| usage.memory_bytes);
             Some(CpuSample { task, millicores, memory_bytes, window })

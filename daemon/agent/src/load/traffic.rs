@@ -77,7 +77,8 @@ impl CanaryHistory {
             waiting: counts.waiting[revision].iter().sum(),
             ..outcomes(counts.unfinished[revision])
         });
-        let (waiting, spec_version) = (Comparison { stable, canary }, counts.version);
+        let waiting = Comparison { stable, canary };
+        let spec_version = counts.version;
         self.last = counts;
         let recent = self.increments.iter().map(|(_, increment)| *increment).fold(waiting, add);
         CanaryTraffic { service, spec_version, total: add(self.total, waiting), recent }
@@ -112,7 +113,8 @@ mod tests {
     fn reports_stay_correct_across_restarts_of_the_daemon_and_the_gateway() {
         assert_eq!(rswarm_gateway::LATENCIES_MS, rswarm_control::rules::load::LATENCY_BOUNDS_MS);
         assert_eq!(rswarm_gateway::SILENCES_MS, rswarm_control::rules::load::SILENCE_BOUNDS_MS);
-        let (mut history, start) = (TrafficHistory::default(), Instant::now());
+        let mut history = TrafficHistory::default();
+        let start = Instant::now();
         for (case, second, (series, version, age, count), expected) in [
             ("a new daemon finds an old gateway", 0, (1, 2, 600, 100), (None, 100, 0)),
             ("counts grow", 5, (1, 2, 605, 110), (Some(10), 110, 10)),
@@ -123,11 +125,13 @@ mod tests {
             let age = Duration::from_secs(age);
             let demand = DemandCounts { series, age, started: count, ..DemandCounts::default() };
             let mut canary = CanaryCounts { series, age, version, ..CanaryCounts::default() };
-            (canary.outcomes[1].failed_attempts, canary.waiting[1][13]) = (count, 1);
+            canary.outcomes[1].failed_attempts = count;
+            canary.waiting[1][13] = 1;
             let counts = LoadCounts { demand: [(7, demand)].into(), canaries: [(7, canary)].into() };
             let mut report = LoadReport::default();
             history.add_to_report(counts, start + Duration::from_secs(second), &mut report);
-            let (total, recent) = (report.canaries[0].total.canary, report.canaries[0].recent.canary);
+            let total = report.canaries[0].total.canary;
+            let recent = report.canaries[0].recent.canary;
             let started = report.requests.first().map(|it| it.started);
             assert_eq!((started, total.failed_attempts, recent.failed_attempts), expected, "{case}");
             assert_eq!((total.aborts[13], recent.aborts[13]), (1, 1), "a waiting request counts once");

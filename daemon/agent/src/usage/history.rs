@@ -174,7 +174,8 @@ fn write_to_memfd(handover: &pb::UseLeft) -> io::Result<OwnedFd> {
 }
 
 fn read(file: OwnedFd) -> io::Result<pb::UseLeft> {
-    let (mut file, mut bytes) = (File::from(file), Vec::new());
+    let mut file = File::from(file);
+    let mut bytes = Vec::new();
     file.rewind()?;
     file.take(HANDOVER_BYTES_MAX).read_to_end(&mut bytes)?;
     pb::UseLeft::decode(&bytes[..]).map_err(io::Error::other)
@@ -198,8 +199,10 @@ impl CounterSnapshot {
 
     /// The usage since `before`, summed by namespace.
     fn namespace_usage_since(&self, before: &Self, assignment: &Assignment) -> pb::UsePeriod {
-        let (elapsed, end_ms) = (self.taken_at - before.taken_at, rswarm_base::clock::now().0);
-        let (sampled_ms, mut namespaces) = ((elapsed.as_secs_f64() * 1e3).round() as u64, BTreeMap::new());
+        let elapsed = self.taken_at - before.taken_at;
+        let end_ms = rswarm_base::clock::now().0;
+        let sampled_ms = (elapsed.as_secs_f64() * 1e3).round() as u64;
+        let mut namespaces = BTreeMap::new();
         for (id, now) in &self.tasks.by_container {
             let Some(task) = task_runner::parse_task_id(id).and_then(|id| assignment.tasks.get(&id)) else {
                 continue;
@@ -253,7 +256,8 @@ pub async fn run_sampler(
     run_dir: std::path::PathBuf,
     stop: CancellationToken,
 ) {
-    let (started_at, first) = (Instant::now(), history.lock_samples().first_index);
+    let started_at = Instant::now();
+    let first = history.lock_samples().first_index;
     let mut steps = interval(SAMPLE_INTERVAL);
     steps.set_missed_tick_behavior(MissedTickBehavior::Skip);
     let mut before: Option<CounterSnapshot> = None;
@@ -317,7 +321,8 @@ mod tests {
     #[test]
     fn history_survives_a_daemon_restart() {
         let history = History::default();
-        let (mut sockets, now) = (Sockets::new(), Timestamp(10_000_000));
+        let mut sockets = Sockets::new();
+        let now = Timestamp(10_000_000);
         history.hand_over(&mut sockets, now);
         assert!(sockets.is_empty(), "nothing was measured yet");
         measured(&history, 0..100);
@@ -329,7 +334,8 @@ mod tests {
         assert_eq!(next.to_proto(now, true), history.to_proto(now, true));
         assert_eq!(next.to_proto(now, false), history.to_proto(now, false));
         measured(&next, 103..121);
-        let (hour, day) = (next.to_proto(now, false), next.to_proto(now, true));
+        let hour = next.to_proto(now, false);
+        let day = next.to_proto(now, true);
         assert_eq!(series_values(&hour)[98..105], [98, 99, u32::MAX, u32::MAX, u32::MAX, 103, 104]);
         assert_eq!(series_values(&day).len(), 4, "the part of the restart is there, too");
     }

@@ -18,7 +18,8 @@ impl UsageLedger {
         add_usage(total, &sample.namespaces, 1.0);
         match buckets.last_mut().filter(|it| it.start_ms / BUCKET_MS == sample.start_ms / BUCKET_MS) {
             Some(bucket) => {
-                (bucket.end_ms, bucket.sampled_ms) = (sample.end_ms, bucket.sampled_ms + sample.sampled_ms);
+                bucket.end_ms = sample.end_ms;
+                bucket.sampled_ms += sample.sampled_ms;
                 add_usage(&mut bucket.namespaces, &sample.namespaces, 1.0);
             }
             None => buckets.push(sample.clone()),
@@ -73,7 +74,8 @@ mod tests {
         // One CPU for an hour, no samples for the next, and no tasks in the third.
         for step in (0..360).chain(720..1080) {
             let used = ("shop".to_owned(), pb::NamespaceUse { cpu_seconds: 10.0, ..Default::default() });
-            let (start_ms, namespaces) = (step * 10_000, (step < 360).then_some(used).into_iter().collect());
+            let start_ms = step * 10_000;
+            let namespaces = (step < 360).then_some(used).into_iter().collect();
             ledger.add(pb::UsePeriod { start_ms, end_ms: start_ms + 10_000, sampled_ms: 10_000, namespaces });
         }
         let sum = |seconds: u64| {

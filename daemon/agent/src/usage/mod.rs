@@ -84,10 +84,12 @@ impl UsageCollector {
                 measured,
             ))
         };
-        let (ticks, started_at, before) =
-            (machine_load::CpuTicks::now(), Instant::now(), self.executor.sample_usage().await);
+        let ticks = machine_load::CpuTicks::now();
+        let started_at = Instant::now();
+        let before = self.executor.sample_usage().await;
         tokio::time::sleep(CPU_SAMPLE_DURATION).await;
-        let (elapsed, after) = (started_at.elapsed(), self.executor.sample_usage().await);
+        let elapsed = started_at.elapsed();
+        let after = self.executor.sample_usage().await;
         let total = pb::Used {
             nano_cpus: machine::nano_cpus(),
             memory_bytes: machine::memory_bytes(),

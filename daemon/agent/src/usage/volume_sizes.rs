@@ -24,7 +24,8 @@ pub(super) struct VolumeSizes {
 
 impl VolumeSizes {
     pub(super) async fn measure(&self, store: Arc<VolumeStore>) -> Option<pb::VolumeUse> {
-        let (started_at, latest) = (Instant::now(), self.latest.clone());
+        let started_at = Instant::now();
+        let latest = self.latest.clone();
         let idle = self.next_at.clone().try_lock_owned().ok();
         if let Some(mut next_at) = idle.filter(|at| at.is_none_or(|at| at <= started_at)) {
             let walk = rswarm_base::background::spawn_blocking(move || {

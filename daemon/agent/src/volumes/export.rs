@@ -39,7 +39,8 @@ pub(crate) async fn measure(volumes: &NodeVolumes, moves_only: bool) -> Result<V
             let used =
                 measure_tree(&store.copy_path(&copy.name, copy.location, copy.generation).join(DATA_DIR))
                     .ok()?;
-            let (location, generation) = (pb::CopyLocation::from(copy.location).into(), copy.generation);
+            let location = pb::CopyLocation::from(copy.location).into();
+            let generation = copy.generation;
             Some(Copy {
                 name: copy.name,
                 location,

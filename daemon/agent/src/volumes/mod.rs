@@ -86,7 +86,8 @@ impl NodeVolumes {
         needs_current: bool,
         progress: ProgressCallback<'_>,
     ) -> Result<MountPermit> {
-        let (mut assignment, mut changes) = (self.assignment.clone(), self.store.watch_retained());
+        let mut assignment = self.assignment.clone();
+        let mut changes = self.store.watch_retained();
         let mut has_waited = false;
         loop {
             changes.mark_unchanged();
@@ -127,13 +128,15 @@ impl NodeVolumes {
             started.flat_map(|it| volume_reports::data_volumes(&it)).collect(),
         )
         .await;
-        let (mut assignment, mut changes) = (self.assignment.clone(), self.store.watch_retained());
+        let mut assignment = self.assignment.clone();
+        let mut changes = self.store.watch_retained();
         let mut assigned: Option<AssignedVolumes> = None;
         let mut pulls = BTreeMap::new();
         loop {
             changes.mark_unchanged();
             self.reconcile_incoming_moves(assigned.as_ref(), &mut pulls, &runner, &dialer);
-            let (this, desired) = (self.clone(), assigned.clone());
+            let this = self.clone();
+            let desired = assigned.clone();
             let retry = match run_blocking(move || this.reconcile(desired.as_ref())).await {
                 Ok((report, retry)) => {
                     outbox.queue_volume_names(report);
@@ -226,7 +229,9 @@ impl NodeVolumes {
             if !copies.iter().any(|copy| is_same(copy) && copy.stage == MoveStage::Complete) {
                 copies.retain(|copy| !is_same(copy));
                 let IncomingMove { stage, last_round, error, .. } = incoming.clone();
-                let (name, location, generation) = (name.clone(), CopyLocation::Incoming, *generation);
+                let name = name.clone();
+                let location = CopyLocation::Incoming;
+                let generation = *generation;
                 copies.push(VolumeCopy {
                     name,
                     location,
@@ -252,7 +257,8 @@ impl NodeVolumes {
     }
 
     async fn copies_of(&self, name: &str) -> Result<Vec<VolumeCopy>> {
-        let (store, name) = (self.store.clone(), name.to_owned());
+        let store = self.store.clone();
+        let name = name.to_owned();
         run_blocking(move || store.copies_of(&name)).await
     }
 

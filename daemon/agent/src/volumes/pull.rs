@@ -60,7 +60,8 @@ impl VolumePull {
     }
 
     async fn run_to_completion(&self) -> Result<()> {
-        let ((name, generation), transfer) = (self.key.clone(), self.assigned_move()?);
+        let (name, generation) = self.key.clone();
+        let transfer = self.assigned_move()?;
         let copies = self.volumes.copies_of(&name).await?;
         let expected = (CopyLocation::Incoming, generation, MoveStage::Complete);
         if copies.iter().any(|copy| (copy.location, copy.generation, copy.stage) == expected) {
@@ -70,7 +71,8 @@ impl VolumePull {
             let pulled = self.runner.pull(&name, image).await;
             pulled.with_context(|| format!("cannot get the image {}", image.image))?;
         }
-        let (store, volume) = (self.volumes.store.clone(), name.clone());
+        let store = self.volumes.store.clone();
+        let volume = name.clone();
         let path =
             run_blocking(move || store.begin_incoming(&volume, generation, transfer.base_generation)).await?;
         let mut unreachable_since = Instant::now();
@@ -120,14 +122,17 @@ impl VolumePull {
 
     async fn copy(&self, mut connection: Connection, path: &Path) -> Result<()> {
         let total_bytes = connection.receive().await?.total_bytes;
-        let (root, requests) = (path.to_owned(), connection.requests.clone());
+        let root = path.to_owned();
+        let requests = connection.requests.clone();
         let (mut writer, present) =
             run_blocking(move || prepare_target(&root, total_bytes, &requests)).await?;
         self.update(|incoming| (incoming.bytes, incoming.total_bytes) = (present, total_bytes));
-        let (mut assignment, mut has_caught_up) = (self.volumes.assignment.clone(), false);
+        let mut assignment = self.volumes.assignment.clone();
+        let mut has_caught_up = false;
         for number in 1_u32.. {
             assignment.mark_unchanged();
-            let (last, started_at) = (self.assigned_move()?.is_finalizing, Instant::now());
+            let last = self.assigned_move()?.is_finalizing;
+            let started_at = Instant::now();
             writer = self.receive_round(&mut connection, writer, last).await?;
             let elapsed = started_at.elapsed();
             if last {
@@ -166,7 +171,8 @@ impl VolumePull {
         // If the send fails, the next response carries the error.
         let _ = connection.requests.send(pb::PullRequest { what: Some(What::Round(Round { last })) }).await;
         let (sender, mut batches) = mpsc::channel::<pb::PullResponse>(WRITE_QUEUE_CAPACITY);
-        let (volumes, key) = (self.volumes.clone(), self.key.clone());
+        let volumes = self.volumes.clone();
+        let key = self.key.clone();
         let written = run_blocking(move || {
             while let Some(pb::PullResponse { changes, ends_round, .. }) = batches.blocking_recv() {
                 let mut bytes = 0;
@@ -225,7 +231,8 @@ fn prepare_target(
     total_bytes: u64,
     requests: &mpsc::Sender<pb::PullRequest>,
 ) -> Result<(Writer, u64)> {
-    let (present, disk) = (measure_tree(root)?.bytes, rustix::fs::statvfs(root)?);
+    let present = measure_tree(root)?.bytes;
+    let disk = rustix::fs::statvfs(root)?;
     let free = disk.f_bavail.saturating_mul(disk.f_frsize);
     let needed = total_bytes.saturating_add(total_bytes / 10).saturating_sub(present);
     ensure!(
@@ -236,13 +243,15 @@ fn prepare_target(
     );
     let send =
         |files| requests.blocking_send(pb::PullRequest { what: Some(What::Manifest(Manifest { files })) });
-    let (mut batch, mut bytes) = (Vec::new(), 0);
+    let mut batch = Vec::new();
+    let mut bytes = 0;
     for file in Scanner::manifest(root)?.flat_map(|(path, file)| wire::encode_file(&path, file)) {
         bytes += file.encoded_len();
         batch.push(file);
         if bytes >= wire::BATCH_BYTES {
             // If the send fails, the next response carries the error.
-            (bytes, _) = (0, send(std::mem::take(&mut batch)));
+            bytes = 0;
+            _ = send(std::mem::take(&mut batch));
         }
     }
     let _ = send(batch);

@@ -64,7 +64,8 @@ impl TransferSource {
         sink: &Sink<pb::PullResponse>,
     ) -> Result<(), Status> {
         self.await_copy(false).await?;
-        let (store, name) = (self.volumes.store.clone(), self.open.name.clone());
+        let store = self.volumes.store.clone();
+        let name = self.open.name.clone();
         let opened = run_blocking(move || {
             let path = store.movable_path(&name)?;
             anyhow::Ok((Scanner::open(&path)?, measure_tree(&path)?.bytes))
@@ -116,8 +117,8 @@ impl TransferSource {
     /// Waits until this node's active copy of the volume is up to date and, if `sealed` is set, closed to new mounts
     /// for this move.
     async fn await_copy(&self, sealed: bool) -> Result<(), Status> {
-        let (mut assignment, mut changes) =
-            (self.volumes.assignment.clone(), self.volumes.store.watch_retained());
+        let mut assignment = self.volumes.assignment.clone();
+        let mut changes = self.volumes.store.watch_retained();
         loop {
             changes.mark_unchanged();
             let generation =
@@ -149,7 +150,8 @@ fn send_round(mut scanner: Scanner, is_live: bool, sink: &Sink<pb::PullResponse>
         let response = pb::PullResponse { changes, ends_round, total_bytes: 0 };
         sink.blocking_send(Ok(response)).map_err(|_| io::Error::from(io::ErrorKind::BrokenPipe))
     };
-    let (mut batch, mut bytes) = (Vec::new(), 0);
+    let mut batch = Vec::new();
+    let mut bytes = 0;
     scanner.scan_round(is_live, &mut |change| {
         let change = wire::encode(change);
         bytes += change.encoded_len();

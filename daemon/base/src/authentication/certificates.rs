@@ -42,7 +42,8 @@ pub fn root_of(cluster: &Cluster) -> RootCa {
 /// Returns the hash of the current root CA certificate. It is cached, because every token-authenticated call needs it.
 pub fn ca_hash(state: &State) -> Result<String, Status> {
     static LATEST: Mutex<(String, String)> = Mutex::new((String::new(), String::new()));
-    let (pem, mut latest) = (&cluster_of(state)?.ca_cert_pem, locked(&LATEST));
+    let pem = &cluster_of(state)?.ca_cert_pem;
+    let mut latest = locked(&LATEST);
     if latest.0 != *pem {
         let der = ca::pem_to_der(pem).map_err(|error| Status::internal(error.to_string()))?;
         *latest = (pem.clone(), access_token::ca_hash(&der));
@@ -106,8 +107,8 @@ mod tests {
 
     #[test]
     fn users_nodes_and_the_api_server_cannot_pass_as_each_other() {
-        let (root, (_, csr)) =
-            (RootCa::generate("c1", wall_clock::now()).unwrap(), ca::generate_key_and_csr().unwrap());
+        let root = RootCa::generate("c1", wall_clock::now()).unwrap();
+        let (_, csr) = ca::generate_key_and_csr().unwrap();
         let der = |pem: Result<String>| ca::pem_to_der(&pem.unwrap()).unwrap();
         let is_for = |der: &CertificateDer<'_>, name: &str| {
             rustls::client::verify_server_name(&der.try_into().unwrap(), &name.try_into().unwrap()).is_ok()

@@ -31,7 +31,8 @@ impl ConnectionPermit {
     /// Admits a connection. At a limit, evicts the oldest unauthenticated connection, or returns `None` if there is
     /// none. `close` is canceled if the new connection is evicted later.
     pub fn try_acquire(address: &str, close: CancellationToken) -> Option<Self> {
-        let (mut open, source) = (locked(&OPEN_CONNECTIONS), source_of(address));
+        let mut open = locked(&OPEN_CONNECTIONS);
+        let source = source_of(address);
         let is_source_full = open.values().filter(|it| it.source == source).count() >= SOURCE_CONNECTIONS_MAX;
         if is_source_full || open.len() >= CONNECTIONS_MAX {
             let (&oldest, _) = open

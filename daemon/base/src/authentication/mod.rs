@@ -36,7 +36,8 @@ pub fn authenticate_bearer(state: &State, connection: &Identity, header: &str) -
     if token.kind != TokenKind::Api {
         return Err(fail("this is a one-time token; use it with `rswarm auth login`"));
     }
-    let (now, ca_hash) = (now(), certificates::ca_hash(state)?);
+    let now = now();
+    let ca_hash = certificates::ca_hash(state)?;
     let identity = accounts::token_identity(state, &token.name, &token.secret_hash(), &ca_hash, now);
     let identity = with_origin(identity.map_err(|reason| fail(&reason))?, connection);
     token_uses::record_use(identity.generation, now);

@@ -42,7 +42,8 @@ impl RateLimiter {
 
     /// Counts an event, and returns whether it is within the limit.
     pub fn try_acquire(&self, address: &str, now: Instant) -> bool {
-        let (windows, source) = (&mut *locked(&self.windows), source_of(address));
+        let windows = &mut *locked(&self.windows);
+        let source = source_of(address);
         windows.evict_windows(now);
         let count = windows.counts.entry(source).or_default();
         if *count == 0 {
@@ -77,7 +78,8 @@ mod tests {
 
     #[test]
     fn an_ipv6_prefix_shares_one_limit_for_a_minute() {
-        let (limiter, now) = (RateLimiter::per_minute(10), Instant::now());
+        let limiter = RateLimiter::per_minute(10);
+        let now = Instant::now();
         assert_eq!((0..20).filter(|host| limiter.try_acquire(&format!("2001:db8::{host}"), now)).count(), 10);
         assert!(limiter.is_exhausted("2001:db8::1", now) && limiter.try_acquire("2001:db8:0:1::1", now));
         assert!(limiter.try_acquire("2001:db8::1", now + WINDOW));
@@ -86,7 +88,8 @@ mod tests {
 
     #[test]
     fn memory_is_bounded() {
-        let (limiter, now) = (RateLimiter::per_minute(10), Instant::now());
+        let limiter = RateLimiter::per_minute(10);
+        let now = Instant::now();
         assert!((0..20_000).all(|net| limiter.try_acquire(&format!("2001:db8:{net:x}::1"), now)));
         assert!(locked(&limiter.windows).counts.len() <= SOURCES_MAX);
     }

@@ -53,7 +53,8 @@ fn perform_job(daemon: &UnixStream) -> Result<Output> {
     let storage: Arc<dyn Storage> = Arc::new(Cancelable(storage));
     let open = || Repository::open(storage.clone(), &password);
     let existing = || open()?.context("there is no repository at the backup destination");
-    let (mut snapshots, mut output) = (Vec::new(), Output::default());
+    let mut snapshots = Vec::new();
+    let mut output = Output::default();
     match operation {
         Operation::ListVolumes => bail!("only the daemon can list these repositories"),
         Operation::ListSnapshots => {
@@ -76,8 +77,8 @@ fn perform_job(daemon: &UnixStream) -> Result<Output> {
             })?);
         }
         Operation::ApplyRetention { encoded_spec, cluster, since_ms, now_ms } => {
-            let (spec, repository) =
-                (BackupSpec::try_from(pb::BackupSpec::decode(&encoded_spec[..])?)?, existing()?);
+            let spec = BackupSpec::try_from(pb::BackupSpec::decode(&encoded_spec[..])?)?;
+            let repository = existing()?;
             let mut own = repository.snapshots()?;
             own.retain(|snapshot| snapshot.time.0 >= since_ms);
             repository.prune(&expired(&spec, &cluster, &own, WallTime(now_ms)))?;
@@ -100,7 +101,8 @@ fn open_s3(settings: S3Settings) -> Result<S3Storage> {
 /// Stores the files that the daemon sends. The snapshot is created only after the daemon marks the file tree as
 /// complete.
 fn store_tree(repository: &Repository, snapshot: NewSnapshot, daemon: &UnixStream) -> Result<SnapshotInfo> {
-    let (mut writer, mut daemon) = (repository.backup(snapshot)?, BufReader::new(daemon));
+    let mut writer = repository.backup(snapshot)?;
+    let mut daemon = BufReader::new(daemon);
     while let Frame { change: Some(change), has_links, .. } = protocol::receive(&mut daemon)? {
         match volume_wire::decode(change)? {
             Change::Entry(sync::Entry {

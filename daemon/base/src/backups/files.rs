@@ -46,7 +46,8 @@ impl LocalRepositories {
             _ => super::directories::check(&self.root, &request)?,
         };
         let storage = DirectoryStorage::new(root.join(repository_path(&request.volume)?));
-        let (path, mut response) = (request.path.as_str(), pb::RepositoryResponse::default());
+        let path = request.path.as_str();
+        let mut response = pb::RepositoryResponse::default();
         match request
             .operation
             .ok_or_else(|| io::Error::other("unknown repository operation: upgrade the node"))?
@@ -115,8 +116,8 @@ pub(super) fn into_result(response: pb::RepositoryResponse) -> io::Result<pb::Re
 }
 
 fn check_pressure(thresholds: Thresholds, usage: DiskUsage, bytes: u64) -> io::Result<()> {
-    let (used_bytes, available_bytes) =
-        (usage.used_bytes.saturating_add(bytes), usage.available_bytes.saturating_sub(bytes));
+    let used_bytes = usage.used_bytes.saturating_add(bytes);
+    let available_bytes = usage.available_bytes.saturating_sub(bytes);
     // Use the lower threshold, at which disk pressure clears, to leave a margin for concurrent writes.
     let pressure = thresholds.detect_pressure(DiskUsage { used_bytes, available_bytes, ..usage }, true);
     if pressure.is_none() && available_bytes > 0 {

@@ -39,9 +39,11 @@ pub(super) async fn run_job(
     volume: &str,
     tree: Tree,
 ) -> Result<Output> {
-    let ((socket, input), (requests, output)) = (UnixStream::pair()?, UnixStream::pair()?);
+    let (socket, input) = UnixStream::pair()?;
+    let (requests, output) = UnixStream::pair()?;
     requests.set_nonblocking(true)?;
-    let (socket, requests) = (Arc::new(socket), tokio::net::UnixStream::from_std(requests)?);
+    let socket = Arc::new(socket);
+    let requests = tokio::net::UnixStream::from_std(requests)?;
     let mut child = Command::new("/proc/self/exe")
         .arg0("rswarm")
         .arg(COMMAND)
@@ -60,7 +62,8 @@ pub(super) async fn run_job(
             job.operation.writes(),
         )))
     });
-    let (finished, connection) = (CancellationToken::new(), socket.clone());
+    let finished = CancellationToken::new();
+    let connection = socket.clone();
     let finish = finished.clone().drop_guard();
     // Supervise from a separate task that survives cancellation, so that the process can still release its repository
     // lock.
@@ -106,7 +109,9 @@ fn exchange_with_process(socket: &UnixStream, job: &Job, tree: &Tree) -> Result<
 }
 
 fn send_tree(socket: &UnixStream, root: &Path, progress: &Progress) -> Result<()> {
-    let (total, mut sent, mut is_closed) = (measure_tree(root)?.bytes, 0, false);
+    let total = measure_tree(root)?.bytes;
+    let mut sent = 0;
+    let mut is_closed = false;
     let scanned = Scanner::open(root)?.scan_round(false, &mut |change| {
         sent += data_bytes(&change);
         progress(sent, total.max(sent));
@@ -126,7 +131,9 @@ fn send_tree(socket: &UnixStream, root: &Path, progress: &Progress) -> Result<()
 }
 
 fn receive_tree(socket: &UnixStream, root: &Path, progress: &Progress) -> Result<Option<Outcome>> {
-    let (mut writer, mut socket, mut received) = (Writer::open(root)?, BufReader::new(socket), 0);
+    let mut writer = Writer::open(root)?;
+    let mut socket = BufReader::new(socket);
+    let mut received = 0;
     for count in 1_u64.. {
         let Ok(mut frame) = protocol::receive::<Frame>(&mut socket) else { break };
         let Some(change) = frame.change.take().map(volume_wire::decode).transpose()? else {

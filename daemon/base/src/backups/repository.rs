@@ -105,7 +105,8 @@ impl Repository {
         snapshot: NewSnapshot,
         progress: Progress,
     ) -> Result<StoredSnapshot> {
-        let (NewSnapshot { time, cluster, generation }, hostname) = (snapshot, crate::machine::hostname());
+        let NewSnapshot { time, cluster, generation } = snapshot;
+        let hostname = crate::machine::hostname();
         let needs_check = self.destination.needs_check;
         let operation = Operation::Upload { time_ms: time.0, cluster, generation, hostname, needs_check };
         let mut output = self.execute(operation, Tree::Upload(directory.into(), progress)).await?;

@@ -22,7 +22,8 @@ pub fn destination(
 ) -> Result<pb::BackupDestination, Status> {
     let parsed =
         destination.parse::<Destination>().map_err(|error| Status::invalid_argument(error.to_string()))?;
-    let (name, credentials) = (destination.to_owned(), Bytes::copy_from_slice(credentials));
+    let name = destination.to_owned();
+    let credentials = Bytes::copy_from_slice(credentials);
     let resolved = pb::BackupDestination { name, credentials, ..Default::default() };
     let node = parsed.find_node(state)
         .map_err(|error| match error {

@@ -101,7 +101,8 @@ impl BackupStore for StoreService {
     }
 
     async fn use_repository(&self, request: Request<pb::RepositoryRequest>) -> Reply<pb::RepositoryResponse> {
-        let (node, request) = (calling_node(&request)?, request.into_inner());
+        let node = calling_node(&request)?;
+        let request = request.into_inner();
         if !self.roles.is_manager(node) && !self.grants().permit(&node.to_string(), &request, Instant::now())
         {
             return Err(Status::permission_denied(format!("no manager has granted node {node} this access")));
@@ -139,7 +140,8 @@ mod tests {
 
     #[test]
     fn a_grant_covers_one_node_and_one_repository_until_it_expires() {
-        let (mut grants, now) = (Grants::default(), Instant::now());
+        let mut grants = Grants::default();
+        let now = Instant::now();
         for (node, write) in [("reader", false), ("writer", true)] {
             grants.add(
                 pb::RepositoryGrant { volume: "db".into(), node: node.into(), write, ..Default::default() },

@@ -85,8 +85,8 @@ impl ImageReplicator {
             is_current: false,
             platform: Platform::host(),
         };
-        let (images, query) =
-            (self.images.in_namespace(wanted.namespace.as_deref()), [(wanted.reference.clone(), false)]);
+        let images = self.images.in_namespace(wanted.namespace.as_deref());
+        let query = [(wanted.reference.clone(), false)];
         match crate::background::spawn_blocking(move || images.find_missing_images(&query)).await {
             Ok(Ok(missing)) if missing.is_empty() => return Ok(()),
             _ => {}
@@ -198,7 +198,8 @@ impl ImageReplicator {
             Some(digest) if !wanted.is_referenced_by_tag => wanted.reference.with_digest_only(digest),
             _ => wanted.reference.clone(),
         };
-        let (images, platform) = (self.images.in_namespace(wanted.namespace.as_deref()), &wanted.platform);
+        let images = self.images.in_namespace(wanted.namespace.as_deref());
+        let platform = &wanted.platform;
         let registries = match (self.manager)() {
             Some(manager) => registry_credentials::with_stored_credentials(
                 &self.registries,
@@ -218,7 +219,8 @@ impl ImageReplicator {
         tokio::select! {
             biased;
             () = too_large.notified() => {
-                let (what, why) = (format!("image `{}`", reference.familiar_string()), "not enough disk space".into());
+                let what = format!("image `{}`", reference.familiar_string());
+                let why = "not enough disk space".into();
                 Err(Error::Refused { what, why })
             }
             fetched = fetched => fetched,
@@ -228,7 +230,8 @@ impl ImageReplicator {
     /// Whether enough of the disk stays free after adding an image of this size.
     fn has_disk_space(&self, bytes: u64) -> bool {
         let Ok(disk) = rustix::fs::statvfs(self.images.directory()) else { return true };
-        let (free, total) = (disk.f_bavail * disk.f_frsize, disk.f_blocks * disk.f_frsize);
+        let free = disk.f_bavail * disk.f_frsize;
+        let total = disk.f_blocks * disk.f_frsize;
         free.saturating_sub(bytes.saturating_mul(DISK_SPACE_FACTOR))
             > (total / FREE_SPACE_DIVISOR).min(RESERVED_BYTES_MAX)
     }
@@ -275,8 +278,8 @@ fn wanted_image(image: &RetainedImage) -> Option<WantedImage> {
         }
         _ => host_platform,
     };
-    let (is_referenced_by_tag, is_current) =
-        (image.is_newest && reference.tag().is_some(), image.last_requested_at.is_some());
+    let is_referenced_by_tag = image.is_newest && reference.tag().is_some();
+    let is_current = image.last_requested_at.is_some();
     Some(WantedImage {
         namespace: image.namespace.clone(),
         reference,

@@ -108,7 +108,8 @@ impl DownloadScheduler {
                 blob.holders.push_back(*requested);
             }
             blob.active_downloads += 1;
-            let (download_scheduler, digest) = (self.clone(), digest.clone());
+            let download_scheduler = self.clone();
+            let digest = digest.clone();
             if let Err(permit) = sender.send(DownloadPermit {
                 scheduler: download_scheduler,
                 digest,
@@ -203,18 +204,17 @@ mod tests {
     #[test]
     fn the_permit_passes_on_when_a_node_fails_or_cancels() {
         let download_scheduler = Arc::new(DownloadScheduler::default());
-        let (mut one, gone, mut three) = (
-            request(&download_scheduler, 1, &[]),
-            request(&download_scheduler, 2, &[]),
-            request(&download_scheduler, 3, &[]),
-        );
+        let mut one = request(&download_scheduler, 1, &[]);
+        let gone = request(&download_scheduler, 2, &[]);
+        let mut three = request(&download_scheduler, 3, &[]);
         let first = expect_permit(&mut one);
         drop(gone);
         assert!(three.try_recv().is_err());
         finish(first, false);
         assert!(expect_permit(&mut three).holders.is_empty());
         // A node that gives up just as its permit is granted does not block the others.
-        let (four, mut five) = (request(&download_scheduler, 4, &[]), request(&download_scheduler, 5, &[]));
+        let four = request(&download_scheduler, 4, &[]);
+        let mut five = request(&download_scheduler, 5, &[]);
         drop(four);
         assert!(expect_permit(&mut five).holders.is_empty());
     }

@@ -50,7 +50,8 @@ impl Blobs {
     /// Creates the service for the blobs in this image store.
     pub fn new(images: Arc<Store>, manager: ManagerState) -> Self {
         let slots = |count| Arc::new(Semaphore::new(count));
-        let (sent, watched) = (slots(UPLOADS_MAX), slots(PERMITS_MAX));
+        let sent = slots(UPLOADS_MAX);
+        let watched = slots(PERMITS_MAX);
         Self { images, manager, scheduler: Arc::default(), send_permits: sent, watch_permits: watched }
     }
 }
@@ -183,7 +184,8 @@ enum LocalBlob {
 /// right digest.
 async fn relay_blob(arriving: IncomingBlob, to: &mpsc::Sender<Result<pb::BlobChunk, Status>>) {
     let IncomingBlob { file, mut progress } = arriving;
-    let (file, mut sent) = (Arc::new(file), 0);
+    let file = Arc::new(file);
+    let mut sent = 0;
     loop {
         let Some(available) = wait_for_more(&mut progress, sent).await else {
             let _ = to.send(Err(Status::aborted("the source node's own download of the blob failed"))).await;
@@ -197,7 +199,8 @@ async fn relay_blob(arriving: IncomingBlob, to: &mpsc::Sender<Result<pb::BlobChu
         }
         while sent < available.bytes {
             let length = (available.bytes - sent).min(CHUNK_BYTES as u64) as usize;
-            let (file, at) = (file.clone(), sent);
+            let file = file.clone();
+            let at = sent;
             let read = crate::background::spawn_blocking(move || {
                 let mut chunk = vec![0; length];
                 file.read_exact_at(&mut chunk, at).map(|()| chunk)

@@ -19,7 +19,8 @@ pub async fn commit(
     image_holder: String,
     options: pb::CommitOptions,
 ) -> Result<pb::BuildResult> {
-    let (builder, owner) = (host.builder.clone(), namespace.clone());
+    let builder = host.builder.clone();
+    let owner = namespace.clone();
     host.builder =
         crate::background::spawn_blocking(move || builder.for_namespace(owner.as_deref())).await??;
     // Run one commit at a time, so that no commit unpauses a task that another is still reading.

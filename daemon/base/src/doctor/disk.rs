@@ -81,7 +81,8 @@ pub fn pressure_condition(
         DiskPressure::Space => ("space", "-h"),
         DiskPressure::Inodes => ("inodes", "-i"),
     };
-    let (path, percent) = (path.display(), thresholds.pressure_percent());
+    let path = path.display();
+    let percent = thresholds.pressure_percent();
     Some(NodeCondition::new(
         Kind::Disk,
         format!("the disk of {path} has reached {percent}% of its {what}, so the node receives no new tasks"),

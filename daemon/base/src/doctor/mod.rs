@@ -64,7 +64,8 @@ pub async fn check_with_daemon(
     member: Option<&NodeFacts>,
     egress_target: &str,
 ) -> Result<pb::MachineChecks> {
-    let (config, target) = (&host.config, host.config.egress_target.with_override(egress_target)?);
+    let config = &host.config;
+    let target = host.config.egress_target.with_override(egress_target)?;
     let is_full = member.is_some_and(|member| member.conditions.iter().any(|c| c.kind() == Kind::Disk));
     let mut checks = machine_checks(config, Some(&host.executor), is_full).await;
     match member {

@@ -43,7 +43,8 @@ pub(super) async fn check_firewall_before_joining(listen: SocketAddr) -> Vec<Che
 }
 
 pub(super) async fn check_member(member: &NodeFacts) -> Vec<Check> {
-    let (port, local) = (member.port, member.local_ip);
+    let port = member.port;
+    let local = member.local_ip;
     let mut checks: Vec<Check> = port_in_use_conditions(&member.gateway)
         .into_iter()
         .map(|finding| failed_check(PORTS_CHECK, finding))
@@ -68,7 +69,8 @@ pub(super) async fn check_member(member: &NodeFacts) -> Vec<Check> {
 /// The conditions for ports of the daemon and the gateway that the firewall blocks. The overlay checks published ports.
 pub async fn firewall_conditions(member: &NodeFacts) -> Vec<NodeCondition> {
     let Ok(firewall) = inspect().await else { return Vec::new() };
-    let (port, local) = (member.port, member.local_ip);
+    let port = member.port;
+    let local = member.local_ip;
     let cluster = blocked_cluster_port(&firewall, port, local).filter(|_| member.has_peers);
     cluster.into_iter().chain(blocked_gateway_ports(&firewall, member)).collect()
 }

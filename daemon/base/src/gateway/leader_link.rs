@@ -42,7 +42,8 @@ impl LeaderLink {
         managers: impl Fn() -> Vec<ManagerAddr> + Send + Sync + 'static,
         wake: impl Fn(WakeRequest) + Send + Sync + 'static,
     ) -> Self {
-        let (waiting, deliveries) = (Semaphore::new(QUEUED_WEBHOOKS_MAX), Semaphore::new(DELIVERIES_MAX));
+        let waiting = Semaphore::new(QUEUED_WEBHOOKS_MAX);
+        let deliveries = Semaphore::new(DELIVERIES_MAX);
         Self { wake: Box::new(wake), managers: Box::new(managers), dialer, waiting, deliveries }
     }
 

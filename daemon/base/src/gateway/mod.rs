@@ -149,7 +149,8 @@ impl GatewayReconciler {
     async fn reconcile_loop(mut self, overlay: &Overlay, mut inputs: TableInputs) {
         let mut unreachable = unreachable::UnreachableNodes::default();
         self.running = self.connect_to_running().await;
-        let (mut first, mut files) = (inputs.assignment.clone(), route_files::FileCache::default());
+        let mut first = inputs.assignment.clone();
+        let mut files = route_files::FileCache::default();
         // Wait for the first assignment before updating a running gateway, or it would lose its certificates.
         let mut is_assigned = self.running.is_some() && first.changed().await.is_ok();
         loop {

@@ -28,7 +28,8 @@ pub(super) fn open_missing(
     desired_ports: &BTreeSet<u16>,
     open: &BTreeSet<SocketAddr>,
 ) -> (Listeners, PortStatus) {
-    let (mut listeners, mut unavailable) = (Listeners::new(), BTreeMap::new());
+    let mut listeners = Listeners::new();
+    let mut unavailable = BTreeMap::new();
     for addr in
         desired_ports.iter().flat_map(|port| listen_addresses(*port)).filter(|addr| !open.contains(addr))
     {

@@ -175,10 +175,12 @@ async fn serve(
     let gateway = Gateway::new(Connector::Daemon(DaemonClient::new(TASKS_SOCKET)), ClientTimeouts::default());
     let supplied = gateway.clone();
     tokio::spawn(async move { tokio::join!(supplied.refill_sockets(), supplied.send_wake_calls()) });
-    let (configured, closing) = (CancellationToken::new(), CancellationToken::new());
+    let configured = CancellationToken::new();
+    let closing = CancellationToken::new();
     tokio::spawn(counts::serve(gateway.clone(), UnixListener::from_std(counts)?, Gateway::counts));
     tokio::spawn(counts::serve(gateway.clone(), UnixListener::from_std(load)?, Gateway::load_counts));
-    let (mut control, mut listeners) = (None, Vec::new());
+    let mut control = None;
+    let mut listeners = Vec::new();
     for (name, socket) in sockets {
         if name == CONTROL_SOCKET {
             control = Some(std::os::unix::net::UnixListener::from(socket));
@@ -188,7 +190,8 @@ async fn serve(
         let listener = std::net::TcpListener::from(socket);
         listeners.push((listener.local_addr()?, OwnedFd::from(listener.try_clone()?)));
         let served = gateway.clone().serve_on(workers.clone(), listener, port == TLS_PORT, closing.clone());
-        let (configured, closing) = (configured.clone(), closing.clone());
+        let configured = configured.clone();
+        let closing = closing.clone();
         tokio::spawn(async move {
             // Do not accept connections until the first routing table has provided the services and certificates.
             // Clients wait in the listen backlog.

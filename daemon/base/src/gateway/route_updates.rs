@@ -64,7 +64,8 @@ impl RouteSender {
 
     /// Resolves when the gateway has the ACME challenge responses of the latest routes.
     pub fn wait_for_challenges(&self) -> impl Future<Output = ()> + use<> {
-        let (latest, mut acknowledged) = (self.routes.borrow().clone(), self.applied.clone());
+        let latest = self.routes.borrow().clone();
+        let mut acknowledged = self.applied.clone();
         async move {
             // An error means that the gateway reconciler has stopped, so there is nothing to wait for.
             let _ = acknowledged.wait_for(|acknowledged| acknowledged.has_challenges_of(&latest)).await;

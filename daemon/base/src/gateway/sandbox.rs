@@ -159,7 +159,8 @@ mod tests {
     fn the_socket_of_a_client_cannot_be_connected_to_anything_else() {
         let listen = || TcpListener::bind("127.0.0.1:0").expect("a free port");
         let address = |listener: &TcpListener| listener.local_addr().expect("it listens");
-        let (port, other) = (listen(), listen());
+        let port = listen();
+        let other = listen();
         forbid_connect(port.as_fd());
         let mut client = TcpStream::connect(address(&port)).expect("it listens");
         let (mut accepted, _) = port.accept().expect("a client");

@@ -38,7 +38,8 @@ pub async fn serve(directory: &Path, overlay: &Overlay, leader: &Arc<LeaderLink>
     let mut open = JoinSet::new();
     loop {
         let (stream, _) = listener.accept().await?;
-        let (overlay, leader) = (overlay.clone(), leader.clone());
+        let overlay = overlay.clone();
+        let leader = leader.clone();
         open.spawn(async move {
             if let Err(error) = handle_request(stream, &overlay, &leader).await {
                 tracing::debug!("a gateway's request failed: {error:#}");

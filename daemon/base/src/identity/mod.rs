@@ -158,7 +158,8 @@ impl Identity {
     /// Replaces the trusted roots. Returns whether they have changed.
     pub fn set_trusted_roots(&mut self, ca_pem: String, extra_roots: Vec<String>) -> bool {
         let has_changed = self.ca_pem != ca_pem || self.also_trusted != extra_roots;
-        (self.ca_pem, self.also_trusted) = (ca_pem, extra_roots);
+        self.ca_pem = ca_pem;
+        self.also_trusted = extra_roots;
         if ca::is_issued_by(&self.cert_pem, &self.ca_pem) {
             self.cross_pem = None;
         }
@@ -195,7 +196,8 @@ mod tests {
     /// The identity of a manager with all optional fields.
     fn identity() -> Identity {
         let now = SystemTime::now();
-        let (cluster, node) = (ClusterId(7).to_string(), NodeId(9).to_string());
+        let cluster = ClusterId(7).to_string();
+        let node = NodeId(9).to_string();
         let root = ca::RootCa::generate(&cluster, now).unwrap();
         let (key_pem, csr) = ca::generate_key_and_csr().unwrap();
         let cert_pem = root.sign(&csr, &node, &cluster, now, Duration::from_secs(3600)).unwrap();

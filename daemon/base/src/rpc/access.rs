@@ -148,7 +148,8 @@ where
 /// Authorizes a call, and adds its caller to the request's extensions. If the call is denied and must be audited, a
 /// [`DenialRecorder`] is added too.
 async fn admit(head: &mut Parts, roles: &dyn Roles) -> Result<(Rule, Option<DenialRecorder>), Status> {
-    let (uri, peer) = (head.uri.clone(), peer_from_extensions(&head.extensions)?);
+    let uri = head.uri.clone();
+    let peer = peer_from_extensions(&head.extensions)?;
     let path = uri.path();
     let rule = Rule::of(path).ok_or_else(|| Status::unimplemented(format!("unknown RPC method: {path}")))?;
     let claims = identify::Claims::take(&mut head.headers, &peer, roles);

@@ -231,7 +231,9 @@ fn connector(
 ) -> impl tower::Service<http::Uri, Response = TlsIo, Error = std::io::Error, Future = impl Future + Send> + Send
 {
     tower::service_fn(move |_: http::Uri| {
-        let (addr, name, tls) = (addr.clone(), name.clone(), TlsConnector::from(config.clone()));
+        let addr = addr.clone();
+        let name = name.clone();
+        let tls = TlsConnector::from(config.clone());
         let ready = ready();
         async move {
             ready?;

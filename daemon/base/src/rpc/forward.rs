@@ -114,7 +114,8 @@ where
             && Rule::of(request.uri().path()).is_some_and(Rule::is_forwardable)
             && !self.finder.can_serve_reads()
         {
-            let (finder, task) = (self.finder.clone(), *task);
+            let finder = self.finder.clone();
+            let task = *task;
             return Box::pin(async move { Ok(from_worker::forward_for_task(&*finder, task, request).await) });
         }
         let caller = request.extensions().get::<Arc<Caller>>();

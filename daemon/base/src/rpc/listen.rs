@@ -62,7 +62,9 @@ pub fn accept_tls(
                 }
             };
             let Ok(slot) = slots.clone().acquire_owned().await else { return };
-            let (acceptor, sender, cluster) = (acceptor.clone(), sender.clone(), cluster.clone());
+            let acceptor = acceptor.clone();
+            let sender = sender.clone();
+            let cluster = cluster.clone();
             crate::background::spawn(async move {
                 let _slot = slot;
                 let _ = stream.set_nodelay(true);

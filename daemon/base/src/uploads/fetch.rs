@@ -47,7 +47,8 @@ impl Fetcher {
     pub async fn ensure_present(&self, digest: &str) -> Result<()> {
         let transfer_lock = self.transfer_lock(digest);
         let _guard = transfer_lock.lock().await;
-        let (store, name) = (self.store.clone(), digest.to_owned());
+        let store = self.store.clone();
+        let name = digest.to_owned();
         // Storing the manifest again protects a long-unused upload from garbage collection.
         let renew = move || {
             store.manifest_bytes(&name).and_then(|bytes| store.missing_blobs(&store.add_manifest(&bytes)?))
@@ -71,7 +72,8 @@ impl Fetcher {
 
     async fn fetch_from(&self, manager: &ManagerAddr, digest: &str) -> Result<()> {
         let mut client = client(&self.dialer, &manager.node, &manager.addr).await?;
-        let (mut batches, mut bytes) = (request(&mut client, digest, Vec::new()).await?, Vec::new());
+        let mut batches = request(&mut client, digest, Vec::new()).await?;
+        let mut bytes = Vec::new();
         while let Some(batch) = next(&mut batches).await? {
             batch.chunks.iter().for_each(|chunk| bytes.extend_from_slice(&chunk.data));
             ensure!(bytes.len() <= MANIFEST_BYTES_MAX, "the upload's manifest is too large");

@@ -83,8 +83,9 @@ impl OrderManager {
     }
 
     async fn run_order_loop(&self) {
-        let (mut covered, mut busy, mut running) =
-            (CertificateCoverage::default(), BTreeSet::new(), FuturesUnordered::new());
+        let mut covered = CertificateCoverage::default();
+        let mut busy = BTreeSet::new();
+        let mut running = FuturesUnordered::new();
         let mut issuers = None;
         loop {
             self.adopt_imported().await;
@@ -168,8 +169,8 @@ impl OrderManager {
     async fn issue(&self, host: &str) -> Result<()> {
         let pem = InternalRootCa::get_or_create(&self.cluster).await?.issue(host)?;
         let valid = ca::validity(&pem)?;
-        let (renew_at, issuer) =
-            (certificates::renewal_time(host, &valid, None), Issuer::Internal.id(&self.cluster.state()));
+        let renew_at = certificates::renewal_time(host, &valid, None);
+        let issuer = Issuer::Internal.id(&self.cluster.state());
         self.store_certificate(host, pem, valid.end, renew_at, issuer).await
     }
 
@@ -274,7 +275,8 @@ impl OrderManager {
         labels: Labels,
         bytes: Vec<u8>,
     ) -> Result<rswarm_control::ContentId> {
-        let (kind, payload) = (ContentKind::Secret, self.store_payload(bytes).await?);
+        let kind = ContentKind::Secret;
+        let payload = self.store_payload(bytes).await?;
         let request = match existing {
             Some(existing) => Request::UpdateContent {
                 kind,

@@ -77,10 +77,8 @@ async fn attempt_order(
         order.poll_certificate(&retry_policy()).await.context("the CA did not issue the certificate")?;
     let valid = ca::validity(&chain)?;
     let window = renewal_info::fetch(account, &chain).await.map(|(window, _)| window);
-    let (renew_at, pem) = (
-        certificates::renewal_time(host, &valid, window.as_ref()),
-        format!("{}\n{key_pem}", chain.trim_end()),
-    );
+    let renew_at = certificates::renewal_time(host, &valid, window.as_ref());
+    let pem = format!("{}\n{key_pem}", chain.trim_end());
     order_manager.store_certificate(host, pem, valid.end, renew_at, acme.server.clone()).await
 }
 

@@ -40,7 +40,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_control_loop_waits_for_the_current_write_but_not_for_the_backlog() {
-        let (lock, started, write_time) = (IdLock::default(), Instant::now(), Duration::from_secs(1));
+        let lock = IdLock::default();
+        let started = Instant::now();
+        let write_time = Duration::from_secs(1);
         let writes = join_all((0..20).map(|_| async {
             let _guard = lock.lock().await;
             sleep(write_time).await;

@@ -25,7 +25,8 @@ impl ViewCache {
             return access::view(&state, caller);
         }
         let entries = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let (source, key) = (Arc::downgrade(&state), ViewKey::new(caller));
+        let source = Arc::downgrade(&state);
+        let key = ViewKey::new(caller);
         if let Some(entry) = entries().iter().find(|entry| entry.source.ptr_eq(&source) && entry.key == key) {
             return entry.view.clone();
         }
@@ -47,7 +48,8 @@ mod tests {
 
     #[test]
     fn a_view_is_shared_only_for_equal_grants_and_the_same_state() {
-        let (cache, state) = (ViewCache::default(), Arc::new(State::default()));
+        let cache = ViewCache::default();
+        let state = Arc::new(State::default());
         let view = |state: &Arc<State>, name: &str, namespace: &str| {
             cache.view(state.clone(), &Caller::user(name, AccessRole::Viewer, namespace))
         };

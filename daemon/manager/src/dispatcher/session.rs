@@ -37,7 +37,8 @@ impl Session {
             tracing::info!(node = %self.node, "session closed: superseded by a newer one");
             return;
         };
-        let (cluster, stopped) = (self.manager.cluster(), |()| "this manager has stopped");
+        let cluster = self.manager.cluster();
+        let stopped = |()| "this manager has stopped";
         // Unlike `select!`, `FuturesUnordered` polls only the future that was woken, rather than all of them on each
         // heartbeat.
         let mut parts = FuturesUnordered::from_iter([
@@ -210,7 +211,8 @@ impl Session {
         permit: Option<SemaphorePermit<'_>>,
         urgency: (&SessionWaker, bool),
     ) -> Result<Option<u64>, ()> {
-        let (state, index) = (&latest.state, latest.state.applied_index());
+        let state = &latest.state;
+        let index = latest.state.applied_index();
         let is_touched = !session_state.has_assignment()
             || deltas.as_ref().is_none_or(|versions| {
                 versions.iter().any(|table_version| table_version.affects_node(self.node))
@@ -269,7 +271,8 @@ impl Session {
         while report_rx.changed().await.is_ok() {
             loop {
                 let reported = report_rx.borrow_and_update().clone();
-                let (cluster, state) = (self.manager.cluster(), self.manager.cluster().state());
+                let cluster = self.manager.cluster();
+                let state = self.manager.cluster().state();
                 let Some(note) = root_ca::record_certificate_report(
                     &state,
                     self.node,
@@ -348,7 +351,8 @@ impl Session {
 
     /// If the node is a manager, records its wall clock and returns the cluster-wide wall time used for cron schedules.
     fn exchange_clocks(&self, wall_ms: u64) -> Option<WallTime> {
-        let (state, heartbeats) = (self.manager.cluster().state(), &self.leadership.heartbeats);
+        let state = self.manager.cluster().state();
+        let heartbeats = &self.leadership.heartbeats;
         state.node(self.node).filter(|node| node.role == Role::Manager)?;
         heartbeats.record_manager_clock(self.node, wall_ms, clock::cluster_time_after(state.cluster_time()));
         heartbeats.wall_time(self.manager.cluster())

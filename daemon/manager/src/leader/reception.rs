@@ -39,7 +39,8 @@ mod tests {
 
     #[test]
     fn only_steady_heartbeats_of_other_nodes_rule_out_a_stall() {
-        let (leader, worker) = (NodeId(1), NodeId(2));
+        let leader = NodeId(1);
+        let worker = NodeId(2);
         for (node, times, expected) in [
             (worker, [900, 1_400, 1_900, 2_400], true),
             (leader, [900, 1_400, 1_900, 2_400], false),

@@ -25,7 +25,8 @@ impl Control {
         &self,
         request: pb::LogInBrowserRequest,
     ) -> Result<pb::BrowserSession, Status> {
-        let (client, state) = (&self.caller().identity, self.unrestricted_state()?);
+        let client = &self.caller().identity;
+        let state = self.unrestricted_state()?;
         let mut session = new_session(&state, &request.secret_hash)?;
         let (account, credential, method) = match request.token.trim() {
             "" => self.redeem_authorization_code(&state, &request).await?,
@@ -78,7 +79,8 @@ impl Control {
         }
         let token =
             text.parse::<AccessToken>().map_err(|error| self.login_failure("", &error.to_string()))?;
-        let (secret_hash, ca_hash) = (token.secret_hash(), certificates::ca_hash(state)?);
+        let secret_hash = token.secret_hash();
+        let ca_hash = certificates::ca_hash(state)?;
         Ok(match token.kind {
             TokenKind::Api => {
                 (Token.key(&token.name), BrowserCredential::ApiToken { secret_hash, ca_hash }, "API token")
@@ -125,7 +127,8 @@ type LoginClaim = (String, BrowserCredential, &'static str);
 /// Returns a warning if browsers cannot open the web UI. A missing certificate that the cluster will obtain
 /// automatically causes no warning.
 pub(super) fn unreachable_ui_warning(state: &State) -> Option<String> {
-    let (host, settings) = (ui::host(state)?, &state.cluster()?.settings);
+    let host = ui::host(state)?;
+    let settings = &state.cluster()?.settings;
     let (usable, _) = host_certificates::load_all(state);
     match RouteInspector::new(state, settings, &[], &usable, clock::now()).web_ui()?.1? {
         RouteProblem::Certificate(_) if select_issuer(state, settings, host).is_ok() => None,

@@ -81,8 +81,8 @@ impl Control {
             return Err(Status::invalid_argument("a token's lifetime must be at most 100 years"));
         }
         let ca_hash = certificates::ca_hash(&*self.unrestricted_state()?)?;
-        let (token, token_id) =
-            (AccessToken::generate(kind, &ca_hash, name), u64::from_le_bytes(random_bytes()));
+        let token = AccessToken::generate(kind, &ca_hash, name);
+        let token_id = u64::from_le_bytes(random_bytes());
         let expires_at = lifetime.map(|lifetime| now().after(lifetime));
         let hashed = HashedToken { id: token_id, secret_hash: token.secret_hash(), ca_hash, expires_at };
         let operation = operation(hashed);

@@ -41,7 +41,8 @@ impl pb::api_listener_server::ApiListener for Control {
 impl Control {
     /// Fetches each manager's API listener report, after that manager has caught up with `state`.
     pub(super) async fn listener_reports(&self, state: &State) -> Result<Vec<ManagerReport>, Status> {
-        let (dialer, managers) = (self.dialer()?, state.nodes().filter(|node| node.role == Role::Manager));
+        let dialer = self.dialer()?;
+        let managers = state.nodes().filter(|node| node.role == Role::Manager);
         let pending: Vec<_> =
             managers.map(|node| request_report(&dialer, node, state.applied_index())).collect();
         Ok(futures_util::future::join_all(pending).await)
@@ -104,7 +105,8 @@ impl Control {
             device_endpoint: request.oidc_device_endpoint,
             redirect_uri: request.oidc_redirect_uri,
         };
-        let (changes_oidc, mut warnings) = (update.changes_oidc(), Vec::new());
+        let changes_oidc = update.changes_oidc();
+        let mut warnings = Vec::new();
         let state = self.change_accounts(id, AccountOperation::UpdateSettings(update), false).await?;
         if let Some(settings) = state.oidc_settings().filter(|_| changes_oidc) {
             let discovered = async { oidc::Provider::shared(settings).await?.discover().await }.await;

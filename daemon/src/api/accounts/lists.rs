@@ -11,7 +11,8 @@ use rswarm_proto::v1 as pb;
 use tonic::Status;
 
 pub(super) fn list_users(state: &State, name: &str) -> Result<pb::ListUsersResponse, Status> {
-    let (users, now) = (state.accounts_of(User).filter(|user| name.is_empty() || user.name() == name), now());
+    let users = state.accounts_of(User).filter(|user| name.is_empty() || user.name() == name);
+    let now = now();
     let users = users.map(|user| pb::UserInfo {
         name: user.name().into(),
         display_name: user.display_name.clone(),
@@ -56,8 +57,8 @@ pub(super) fn list_tokens(
 ) -> Result<pb::ListTokensResponse, Status> {
     let ca_hash = certificates::ca_hash(state)?;
     let tokens = state.accounts_of(Token).filter_map(|account| {
-        let (grant, token) =
-            (managed_grants(account, caller, Action::ManageTokens).next()?, account.token.as_ref()?);
+        let grant = managed_grants(account, caller, Action::ManageTokens).next()?;
+        let token = account.token.as_ref()?;
         Some(pb::TokenInfo {
             name: account.name().into(),
             grant: Some(grant.into()),

@@ -60,8 +60,8 @@ impl pb::login_server::Login for Control {
             let token = text.parse::<AccessToken>().ok().filter(|token| token.kind == TokenKind::OneTime);
             let token = token
                 .ok_or_else(|| self.login_failure("", "expected a one-time token from `rswarm user add`"))?;
-            let (secret_hash, ca_hash) =
-                (token.secret_hash(), certificates::ca_hash(&*self.unrestricted_state()?)?);
+            let secret_hash = token.secret_hash();
+            let ca_hash = certificates::ca_hash(&*self.unrestricted_state()?)?;
             (token.name, LoginCredential::OneTimeToken { secret_hash, ca_hash })
         } else {
             match self.oidc_provider().await?.finish_login(&request).await {
@@ -84,7 +84,8 @@ impl pb::login_server::Login for Control {
     }
 
     async fn renew_login(&self, request: Request<pb::RenewLoginRequest>) -> Reply<pb::UserCertificate> {
-        let (user, csr_pem) = (self.logged_in_user()?, &request.get_ref().csr_pem);
+        let user = self.logged_in_user()?;
+        let csr_pem = &request.get_ref().csr_pem;
         check_csr(csr_pem)?;
         let state = self.cluster()?.unrestricted().read_linearizable().await?;
         accounts::resolve(&state, user, now()).map_err(Status::unauthenticated)?;
@@ -111,7 +112,8 @@ impl Control {
         credential: LoginCredential,
         request: pb::LogInRequest,
     ) -> Result<pb::UserCertificate, Status> {
-        let (client, csr_hash) = (&self.caller().identity, oidc::s256(&request.csr_pem));
+        let client = &self.caller().identity;
+        let csr_hash = oidc::s256(&request.csr_pem);
         let detail = match &credential {
             LoginCredential::OneTimeToken { .. } => "one-time token".to_owned(),
             LoginCredential::Oidc { display_name, .. } => format!("OIDC {}", display_name.escape_debug()),
@@ -144,7 +146,8 @@ impl Control {
     }
 
     pub(super) async fn oidc_provider(&self) -> Result<Arc<Provider>, Status> {
-        let (state, address) = (self.unrestricted_state()?, &self.caller().identity.address);
+        let state = self.unrestricted_state()?;
+        let address = &self.caller().identity.address;
         let settings = state.oidc_settings().ok_or_else(|| {
             Status::failed_precondition(
                 "the cluster has no OIDC provider; log in with a token from `rswarm user add`",
@@ -185,7 +188,8 @@ fn issue_user_certificate(
     csr_pem: &str,
     is_session: impl Fn(&LoginSession) -> bool,
 ) -> Result<pb::UserCertificate, Status> {
-    let (cluster, user) = (certificates::cluster_of(state)?, state.account(&AccountKind::User.key(name)));
+    let cluster = certificates::cluster_of(state)?;
+    let user = state.account(&AccountKind::User.key(name));
     let session = user.and_then(|user| user.sessions.iter().find(|session| is_session(session)));
     let session = session.ok_or_else(|| Status::unauthenticated("the login was revoked"))?;
     // Round down to whole seconds, the resolution of X.509 validity times.

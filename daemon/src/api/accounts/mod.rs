@@ -26,7 +26,8 @@ type ChangeAccountsReply = Reply<pb::ChangeAccountsResponse>;
 #[tonic::async_trait]
 impl pb::accounts_server::Accounts for Control {
     async fn who_am_i(&self, _: Request<pb::WhoAmIRequest>) -> Reply<pb::WhoAmIResponse> {
-        let (mut identity, mut display_name) = (self.caller().identity.clone(), String::new());
+        let mut identity = self.caller().identity.clone();
+        let mut display_name = String::new();
         if identity.kind == IdentityKind::User
             && let Some(user) = self.unrestricted_state()?.account(&AccountKind::User.key(&identity.name))
         {
@@ -113,7 +114,8 @@ impl pb::accounts_server::Accounts for Control {
 
     async fn create_token(&self, request: Request<pb::CreateTokenRequest>) -> Reply<pb::IssuedToken> {
         let pb::CreateTokenRequest { name, grant, lifetime_ms } = request.get_ref();
-        let (grant, lifetime) = (parse_grant(grant)?, lifetime_ms.map(Duration::from_millis));
+        let grant = parse_grant(grant)?;
+        let lifetime = lifetime_ms.map(Duration::from_millis);
         let name = if namespace_of(name) == grant.namespace { local_name(name) } else { name };
         let stored = accounts::token_name(&grant.namespace, name);
         let create = |token| Op::CreateToken { name: name.into(), grant, token };
@@ -121,7 +123,8 @@ impl pb::accounts_server::Accounts for Control {
     }
 
     async fn remove_token(&self, request: Request<pb::RemoveTokenRequest>) -> ChangeAccountsReply {
-        let (state, caller) = (self.read_accounts(&request, Action::ManageTokens).await?, self.caller());
+        let state = self.read_accounts(&request, Action::ManageTokens).await?;
+        let caller = self.caller();
         let name = accounts::token_name(
             caller.scope.as_deref().unwrap_or(DEFAULT_NAMESPACE),
             &request.get_ref().name,

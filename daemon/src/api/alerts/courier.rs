@@ -53,7 +53,8 @@ impl AlertSender {
         };
         let (payload, count) =
             payload::render(&payload::Origin::new(state, receiver), receiver.spec.format, due);
-        let (receiver, events) = (receiver.id, Some(due[..count].to_vec()));
+        let receiver = receiver.id;
+        let events = Some(due[..count].to_vec());
         self.requests.spawn(async move {
             DeliveryResult { receiver, events, result: webhook::send(&url, Some(payload)).await }
         });

@@ -41,7 +41,8 @@ impl pb::alerts_server::Alerts for Control {
         &self,
         request: Request<pb::AddReceiverRequest>,
     ) -> Reply<pb::ChangeAlertsResponse> {
-        let (id, request) = (request_id(&request)?, request.into_inner());
+        let id = request_id(&request)?;
+        let request = request.into_inner();
         let spec = parse_spec(&request).map_err(Status::invalid_argument)?;
         let is_detected = spec.webhook.is_some() && request.format.is_empty();
         let detected_format = if is_detected { spec.format.word().to_owned() } else { String::new() };
@@ -65,7 +66,8 @@ impl pb::alerts_server::Alerts for Control {
     }
 
     async fn test_receiver(&self, request: Request<pb::ReceiverRequest>) -> Reply<pb::ReceiverStatus> {
-        let (state, name) = (self.cluster()?.read_linearizable().await?, &request.get_ref().name);
+        let state = self.cluster()?.read_linearizable().await?;
+        let name = &request.get_ref().name;
         let receiver = find_receiver(&state, name).map_err(rejected)?;
         self.audit_call("alert.test", "", format!("receiver={name}"));
         let event = AlertEvent {
@@ -172,7 +174,8 @@ fn parse_spec(request: &pb::AddReceiverRequest) -> Result<ReceiverSpec, String> 
 }
 
 fn receiver_status(receiver: &AlertReceiver) -> pb::ReceiverStatus {
-    let (spec, outbox) = (&receiver.spec, &receiver.outbox);
+    let spec = &receiver.spec;
+    let outbox = &receiver.outbox;
     let if_webhook = |text: &str| if spec.webhook.is_some() { text.to_owned() } else { String::new() };
     pb::ReceiverStatus {
         name: receiver.name.clone(),

@@ -20,8 +20,10 @@ const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs the leader's loop that evaluates and delivers alerts, until there are no receivers.
 pub(super) async fn run(member: &Arc<Member>, manager: &Arc<Manager>) {
-    let (cluster, mut notifier) = (manager.cluster(), AlertSender::default());
-    let (mut observed, mut last) = (Observation::default(), None::<(u64, Instant)>);
+    let cluster = manager.cluster();
+    let mut notifier = AlertSender::default();
+    let mut observed = Observation::default();
+    let mut last = None::<(u64, Instant)>;
     while super::sends_alerts(&cluster.state()) {
         // Pause without a quorum: a partitioned leader keeps its term, but must send neither outdated alerts nor
         // heartbeats.
@@ -35,15 +37,18 @@ pub(super) async fn run(member: &Arc<Member>, manager: &Arc<Manager>) {
             at.elapsed() >= if is_idle { IDLE_OBSERVATION_INTERVAL } else { OBSERVATION_INTERVAL_MIN }
         });
         if is_outdated {
-            let (member, manager) = (member.clone(), manager.clone());
+            let member = member.clone();
+            let manager = manager.clone();
             let Ok(current) = tokio::task::spawn_blocking(move || observe(&member, &manager)).await else {
                 // Observing the problems panicked. Send neither alerts nor heartbeats until a retry succeeds.
                 tokio::time::sleep(IDLE_OBSERVATION_INTERVAL).await;
                 continue;
             };
-            (observed, last) = (current, Some((index, Instant::now())));
+            observed = current;
+            last = Some((index, Instant::now()));
         }
-        let (state, mut is_stored) = (cluster.state(), true);
+        let state = cluster.state();
+        let mut is_stored = true;
         let now = cluster_now(&state);
         for stored in state.alert_receivers() {
             let mut receiver = AlertReceiver::clone(stored);
@@ -54,7 +59,8 @@ pub(super) async fn run(member: &Arc<Member>, manager: &Arc<Manager>) {
             }
         }
         // Check the quorum again, because it may have been lost while a commit was waiting.
-        let (state, has_quorum) = (cluster.state(), leader_hint(&cluster.log().status()).is_some());
+        let state = cluster.state();
+        let has_quorum = leader_hint(&cluster.log().status()).is_some();
         for receiver in state.alert_receivers().filter(|_| has_quorum) {
             notifier.send_events(&state, receiver);
             if is_stored {

@@ -53,7 +53,8 @@ pub(super) fn render(origin: &Origin, format: WebhookFormat, events: &[AlertEven
         }
     };
     let events = &events[..count];
-    let (title, mut headers) = (title(origin, events), vec![("content-type", "application/json".to_owned())]);
+    let title = title(origin, events);
+    let mut headers = vec![("content-type", "application/json".to_owned())];
     let body = match format {
         WebhookFormat::Json => json!({
             "Version": 1,
@@ -111,7 +112,8 @@ fn render_lines_within_limit(
     bytes_max: usize,
     escape: fn(&str) -> String,
 ) -> (String, usize) {
-    let (budget, mut used) = (bytes_max - MESSAGE_OVERHEAD_BYTES, 0);
+    let budget = bytes_max - MESSAGE_OVERHEAD_BYTES;
+    let mut used = 0;
     let lines = events.iter().map(|it| {
         let id = format!(" [{}]", it.id());
         truncate(&escape(&to_line(it)), budget - id.len() - 1) + &id
@@ -145,7 +147,8 @@ fn to_line(event: &AlertEvent) -> String {
     match event.resolved_at {
         Some(at) => format!("RESOLVED {subject} at {}; was: {message}", format_time(at)),
         None => {
-            let (severity, since) = (event.severity.word().to_uppercase(), format_time(event.started_at));
+            let severity = event.severity.word().to_uppercase();
+            let since = format_time(event.started_at);
             format!("{severity} {subject}: {message} (since {since}; see `{command}`)")
         }
     }

@@ -19,8 +19,11 @@ type Outboxes = BTreeMap<u64, AlertOutbox>;
 /// Sends alerts about quorum loss until the manager stops or the cluster has no alert receivers.
 pub(super) async fn run(member: &Member, manager: &Arc<Manager>) {
     let path = member.host_services().config.state_dir.join("quorum-alerts");
-    let (mut notifier, mut stored) = (AlertSender::default(), load(&path).await);
-    let (mut seed, mut used_seed, mut conditions) = (0, None, Vec::new());
+    let mut notifier = AlertSender::default();
+    let mut stored = load(&path).await;
+    let mut seed = 0;
+    let mut used_seed = None;
+    let mut conditions = Vec::new();
     while member.manager().is_some_and(|current| Arc::ptr_eq(&current, manager)) {
         let state = manager.cluster().state();
         let now = cluster_now(&state);
@@ -35,8 +38,9 @@ pub(super) async fn run(member: &Member, manager: &Arc<Manager>) {
         let observed = Observation::new(Vec::from_iter(problem), now);
         let receivers =
             Vec::from_iter(state.alert_receivers().filter(|it| it.spec.webhook.is_some()).map(|it| {
-                let (name, spec, outbox) =
-                    (it.name.clone(), it.spec.clone(), stored.get(&it.id).cloned().unwrap_or_default());
+                let name = it.name.clone();
+                let spec = it.spec.clone();
+                let outbox = stored.get(&it.id).cloned().unwrap_or_default();
                 let mut receiver =
                     AlertReceiver { name, id: it.id, spec, outbox, ..AlertReceiver::default() };
                 notifier.update(&state, &mut receiver, &observed, unique_seed);
@@ -68,7 +72,8 @@ pub(super) async fn run(member: &Member, manager: &Arc<Manager>) {
 fn describe_outage(manager: &Manager) -> Option<String> {
     let log = manager.cluster().log();
     let raft = log.status();
-    let (voters, host) = (raft.voters.len(), rswarm_base::machine::hostname);
+    let voters = raft.voters.len();
+    let host = rswarm_base::machine::hostname;
     // Also require contact with a quorum, because a restarted manager remembers a leader that it has not heard from
     // yet.
     let has_leader = leader_hint(&raft).is_some() && (voters < 2 || raft.quorum_seen_at.is_some());
@@ -92,7 +97,8 @@ fn describe_outage(manager: &Manager) -> Option<String> {
 }
 
 fn failure_condition(receiver: &AlertReceiver) -> Option<NodeCondition> {
-    let (name, error) = (&receiver.name, &receiver.outbox.error);
+    let name = &receiver.name;
+    let error = &receiver.outbox.error;
     (!error.is_empty()).then(|| {
         let message = format!("its alerts about quorum loss do not reach receiver {name}: {error}");
         NodeCondition::new(Kind::Host, message, "every manager must be able to reach the webhook")

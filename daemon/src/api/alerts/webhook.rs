@@ -100,7 +100,8 @@ fn redacted_error_message(error: &anyhow::Error, url: &Url) -> String {
     if let Some(rustls::Error::InvalidCertificate(_)) = tls {
         return "the server's certificate is untrusted, expired or for another host".into();
     }
-    let (cause, host) = (error.root_cause().to_string(), url.host_str().unwrap_or_default());
+    let cause = error.root_cause().to_string();
+    let host = url.host_str().unwrap_or_default();
     truncate(&cause.replace(host.trim_matches(['[', ']']), "HOST"), 200)
 }
 
@@ -115,7 +116,8 @@ mod tests {
         let url =
             SecretString(format!("http://ann:p%40+&@{}/hunter2?thread_id=1", listener.local_addr().unwrap()));
         let serve = async {
-            let (mut stream, mut request) = (listener.accept().await.unwrap().0, Vec::new());
+            let mut stream = listener.accept().await.unwrap().0;
+            let mut request = Vec::new();
             while !request.ends_with(b"\r\n\r\n{}") {
                 assert!(stream.read_buf(&mut request).await.unwrap() > 0);
             }

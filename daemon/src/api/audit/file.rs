@@ -17,8 +17,8 @@ use tokio::fs;
 pub(super) async fn write(member: &Member) {
     let config = &member.host_services().config;
     let Some(path) = &config.audit_file else { return };
-    let (cursor, cluster) =
-        (config.state_dir.join("audit-cursor"), format!("{} ", member.identity().cluster));
+    let cursor = config.state_dir.join("audit-cursor");
+    let cluster = format!("{} ", member.identity().cluster);
     let saved = fs::read_to_string(&cursor).await.unwrap_or_default();
     let mut written: u64 = saved.strip_prefix(&cluster).and_then(|it| it.parse().ok()).unwrap_or(0);
     let mut is_writable = false;

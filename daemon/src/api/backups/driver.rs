@@ -52,7 +52,8 @@ impl RunDriver<'_> {
     pub(super) async fn record(&self, action: BackupAction) {
         loop {
             let attempt = async {
-                let (volume, now) = (self.policy.volume.clone(), self.manager.wall_time().await?);
+                let volume = self.policy.volume.clone();
+                let now = self.manager.wall_time().await?;
                 let request = Request::ChangeBackup { volume, action: action.clone(), now };
                 self.manager.cluster().admit(&request).await.map_err(Status::from)
             };
@@ -64,7 +65,8 @@ impl RunDriver<'_> {
 
     /// Returns a function that publishes progress to the clients that watch the run.
     pub(super) fn progress_reporter(&self) -> Arc<dyn Fn(pb::BackupProgress) + Send + Sync> {
-        let (sender, volume) = (self.leadership.backup_progress.clone(), self.policy.volume.clone());
+        let sender = self.leadership.backup_progress.clone();
+        let volume = self.policy.volume.clone();
         Arc::new(move |progress| {
             sender.send_modify(|by_volume| drop(by_volume.insert(volume.clone(), progress)))
         })
@@ -96,7 +98,8 @@ impl RunDriver<'_> {
     }
 
     async fn execute(&self) -> BackupResult {
-        let (mut destinations, mut unusable) = (Vec::new(), Vec::new());
+        let mut destinations = Vec::new();
+        let mut unusable = Vec::new();
         for name in &self.policy.spec.destinations {
             match self.resolve_destination(name) {
                 Ok(destination) => destinations.push(destination),
@@ -109,8 +112,9 @@ impl RunDriver<'_> {
                 volume_run::run_on_node(self, node, destinations).await.unwrap_or_else(BackupResult::failed)
             }
             None => {
-                let (member, spec, progress) =
-                    (self.member.clone(), self.policy.spec.clone(), self.progress_reporter());
+                let member = self.member.clone();
+                let spec = self.policy.spec.clone();
+                let progress = self.progress_reporter();
                 crate::cluster_backup::run(member, spec, destinations, self.run.started_at, progress).await
             }
         };

@@ -80,7 +80,8 @@ impl pb::backups_server::Backups for Control {
 impl Control {
     /// Checks that the caller may read and replace a volume's files.
     fn authorize_volume(&self, volume: &str) -> Result<(), Status> {
-        let (state, caller) = (self.cluster()?.unrestricted().state(), self.caller());
+        let state = self.cluster()?.unrestricted().state();
+        let caller = self.caller();
         caller.require(Action::WriteBackup, namespace_of(volume)).map_err(rejected)?;
         host_access::check_volume_use(&state, caller, volume).map_err(rejected)
     }

@@ -40,7 +40,8 @@ pub(super) async fn change(
         Action::Run(_) => BackupAction::Run,
         Action::Cancel(_) => BackupAction::Cancel,
     };
-    let (manager, before) = (control.manager()?, control.read_linearizable().await?);
+    let manager = control.manager()?;
+    let before = control.read_linearizable().await?;
     let operation =
         |now| admission::Request::ChangeBackup { volume: volume.clone(), action: action.clone(), now };
     let mut warnings = Vec::new();
@@ -48,8 +49,8 @@ pub(super) async fn change(
         if !is_already_applied(&before, request_id) {
             // Run admission before testing the destinations, so that an invalid or denied policy does not create a
             // repository.
-            let (state, request) =
-                (control.cluster()?.unrestricted().state(), operation(manager.wall_time().await?));
+            let state = control.cluster()?.unrestricted().state();
+            let request = operation(manager.wall_time().await?);
             admission::admit_as(&state, control.caller(), None, &request, state.cluster_time())
                 .map_err(rejected)?;
             check_new_destinations(control, &state, &volume, spec).await?;
@@ -109,11 +110,12 @@ pub(super) async fn watch(
 ) -> Result<Stream<pb::BackupEvent>, Status> {
     let leader_changed = || Status::unavailable("the leader has changed; the backup continues");
     control.read_linearizable().await?;
-    let (cluster, leadership) =
-        (control.cluster()?, control.manager()?.leadership().ok_or_else(leader_changed)?);
+    let cluster = control.cluster()?;
+    let leadership = control.manager()?.leadership().ok_or_else(leader_changed)?;
     let (sink, events) = mpsc::channel(4);
     rswarm_base::background::spawn(async move {
-        let (mut applied, mut progress) = (cluster.watch(), leadership.backup_progress.subscribe());
+        let mut applied = cluster.watch();
+        let mut progress = leadership.backup_progress.subscribe();
         let mut sent = None;
         let end = loop {
             if let Some(end) = backup_result(&cluster.state(), &request).transpose() {
@@ -171,7 +173,8 @@ async fn check_new_destinations(
     volume: &str,
     spec: &BackupSpec,
 ) -> Result<(), Status> {
-    let (access, credentials) = (control.backup_access()?, resolve::credentials(state, &spec.credentials)?);
+    let access = control.backup_access()?;
+    let credentials = resolve::credentials(state, &spec.credentials)?;
     let existing = state.backup_policy(volume).filter(|policy| policy.spec.credentials == spec.credentials);
     let mut checks = Vec::new();
     for name in &spec.destinations {

@@ -89,7 +89,8 @@ impl RestoreJob {
             self.restore_group(&group).await?;
         }
         for (volume, waiting) in plan::lost_volumes(&self.source.state) {
-            let (name, description) = (&volume.name, volume.describe());
+            let name = &volume.name;
+            let description = volume.describe();
             let event = match waiting.is_empty() {
                 _ if names.contains(name) => continue,
                 true => What::Warning(format!("{description} is lost, and no backup of it was found")),
@@ -110,12 +111,13 @@ impl RestoreJob {
     /// The lost volumes that have backups but no policy. Unknown volumes may have been removed on purpose, so they
     /// only cause a warning.
     async fn find_lost_without_policy(&self) -> Vec<String> {
-        let (state, (volumes_without_policy, errors)) =
-            (&self.source.state, self.source.volumes_without_policy().await);
+        let state = &self.source.state;
+        let (volumes_without_policy, errors) = self.source.volumes_without_policy().await;
         for error in errors {
             self.send("", What::Warning(format!("more backups may exist: {}", error.message()))).await;
         }
-        let (lost, mut found) = (plan::lost_volumes(state), Vec::new());
+        let lost = plan::lost_volumes(state);
+        let mut found = Vec::new();
         for name in plan::group_missing(state, volumes_without_policy).0.concat() {
             let warning = if lost.iter().any(|(volume, _)| volume.name == name) {
                 found.push(name.clone());
@@ -184,8 +186,8 @@ impl RestoreJob {
         }
         catalog.snapshots.retain(|(_, it)| it.cluster.starts_with(&request.cluster));
         let chosen = catalog.choose(state, volume, &request.snapshot).map_err(rejected)?;
-        let (mut snapshot, mut fallbacks) =
-            (to_message(volume, chosen), catalog.copies_elsewhere(chosen).into_iter());
+        let mut snapshot = to_message(volume, chosen);
+        let mut fallbacks = catalog.copies_elsewhere(chosen).into_iter();
         plan::check_target(state, target, request.replace).map_err(rejected)?;
         namespaces::check_new_volume(state, target, &[]).map_err(rejected)?;
         if Upload::is_volume(target) {
@@ -219,10 +221,12 @@ impl RestoreJob {
     }
 
     async fn adopt(&self, copies: &[DownloadedSnapshot]) -> Result<(), Status> {
-        let (cluster, caller) = (self.control.cluster()?.unrestricted(), self.control.caller());
+        let cluster = self.control.cluster()?.unrestricted();
+        let caller = self.control.caller();
         for _ in 0..ATTEMPTS_MAX {
             let state = cluster.read_linearizable().await?;
-            let (now, mut changes) = (clock::cluster_time_after(state.cluster_time()), Vec::new());
+            let now = clock::cluster_time_after(state.cluster_time());
+            let mut changes = Vec::new();
             for copy in copies {
                 // Check the volume again, because its previous home node may have come back during the download.
                 plan::check_target(&state, &copy.target, self.request.replace).map_err(rejected)?;

@@ -68,7 +68,8 @@ impl SnapshotSource {
         let state = control.read_linearizable().await?;
         require_feature_level(&state, level::VOLUME_OBJECTS, "backup policies").map_err(rejected)?;
         let access = control.backup_access()?;
-        let (unrestricted, caller) = (control.cluster()?.unrestricted().state(), control.caller().clone());
+        let unrestricted = control.cluster()?.unrestricted().state();
+        let caller = control.caller().clone();
         let mut requested = source.unwrap_or_default();
         rswarm_control::reconcile::backups::complete_destination(&unrestricted, &mut requested.destination);
         Ok(Self { state, unrestricted, caller, requested, access })
@@ -87,7 +88,8 @@ impl SnapshotSource {
     /// Searches the destinations of all backup policies for volumes that have no policy. Also returns an error for each
     /// unreadable destination.
     pub(super) async fn volumes_without_policy(&self) -> (BTreeSet<String>, Vec<Status>) {
-        let (mut volumes, mut errors) = (BTreeSet::<String>::new(), Vec::new());
+        let mut volumes = BTreeSet::<String>::new();
+        let mut errors = Vec::new();
         if self.requested.destination.is_empty() {
             let names = known_destinations(&self.state);
             for result in join_all(names.iter().map(|name| self.volumes_in(name))).await {
@@ -180,7 +182,9 @@ impl SnapshotSource {
     /// Resolves a backup destination and its credentials, which default to those of a policy that writes to that
     /// destination.
     pub(super) fn destination(&self, volume: &str, name: &str) -> Result<pb::BackupDestination, Status> {
-        let (state, caller, namespace) = (&*self.unrestricted, &*self.caller, self.namespace(volume));
+        let state = &*self.unrestricted;
+        let caller = &*self.caller;
+        let namespace = self.namespace(volume);
         let is_usable = |policy: &&Arc<BackupPolicy>| {
             caller.is_cluster_admin()
                 || !policy.volume.is_empty() && namespace_of(&policy.volume) == namespace
@@ -262,7 +266,8 @@ pub(super) fn to_message(
     (destination, snapshot): &(String, SnapshotInfo),
 ) -> pb::BackupSnapshot {
     let SnapshotInfo { id, time, cluster, generation, hostname, total_bytes, added_bytes } = snapshot.clone();
-    let (volume, destination) = (volume.to_owned(), destination.clone());
+    let volume = volume.to_owned();
+    let destination = destination.clone();
     pb::BackupSnapshot {
         id,
         volume,

@@ -73,7 +73,8 @@ impl VerifyJob {
     /// Verifies the backup and records the outcome. `Err` means that the verification could not be completed, so
     /// nothing is recorded.
     async fn run(&self) -> Result<Done, Status> {
-        let (volume, chosen) = (&self.request.volume, self.choose_snapshot().await?);
+        let volume = &self.request.volume;
+        let chosen = self.choose_snapshot().await?;
         let snapshot = to_message(volume, &chosen);
         self.control.audit_snapshot("backup.verify", volume, &snapshot);
         let VerifyOutcome { error, output } = match snapshot.total_bytes {
@@ -105,7 +106,8 @@ impl VerifyJob {
     }
 
     async fn choose_snapshot(&self) -> Result<(String, SnapshotInfo), Status> {
-        let (state, volume) = (&self.source.state, &self.request.volume);
+        let state = &self.source.state;
+        let volume = &self.request.volume;
         let name = if self.request.snapshot.is_empty() { LATEST } else { &self.request.snapshot };
         let catalog = self.source.catalog(volume).await?;
         for name in self.source.destinations_with_lost_snapshots(volume, &catalog) {
@@ -125,7 +127,8 @@ impl VerifyJob {
         for warning in warnings {
             self.warn(warning.clone()).await;
         }
-        let (policies, mut downloads) = (SnapshotSource::open(&self.control, None).await?, Vec::new());
+        let policies = SnapshotSource::open(&self.control, None).await?;
+        let mut downloads = Vec::new();
         for (volume, scratch) in restores {
             downloads.push(if *volume == self.request.volume {
                 (&self.source, to_message(volume, chosen), scratch)
@@ -196,7 +199,8 @@ impl VerifyJob {
 
     /// Removes the verification's service, network and scratch volumes. Returns whether all of them are gone.
     async fn clean_up(&self) -> bool {
-        let (cluster, Verification { name, node, .. }) = (&self.cluster.unrestricted(), &self.plan);
+        let cluster = &self.cluster.unrestricted();
+        let Verification { name, node, .. } = &self.plan;
         let Some(network) = cluster.state().network_by_name(name).map(|network| network.id) else {
             return true;
         };

@@ -40,7 +40,8 @@ pub(super) async fn run_on_node(
         ));
     }
     let _grants = join_all(grants).await;
-    let (mut reported_at, mut attempts) = (Instant::now(), 0);
+    let mut reported_at = Instant::now();
+    let mut attempts = 0;
     loop {
         let error = match attach(driver, node, job.clone(), &mut reported_at).await {
             Ok(result) => return BackupResult::try_from(result).map_err(|error| error.to_string()),

@@ -62,7 +62,8 @@ impl Node for BuildNode {
         report: &'a (dyn Fn(PullProgress) + Send + Sync),
     ) -> BoxFuture<'a, Result<Image>> {
         Box::pin(async move {
-            let (images, namespace) = (&self.images, self.images.namespace());
+            let images = &self.images;
+            let namespace = self.images.namespace();
             let registries = self.call.registries_for(namespace, reference, credentials.unwrap_or_default());
             let mut registries = registries.map_err(|error| anyhow!("{}", error_status(error).message()))?;
             check_registry_access(images, reference, &registries).await?;
@@ -120,8 +121,8 @@ impl Node for BuildNode {
                     "only managers can read the cluster secret {name:?}: build on a manager, or pass a file"
                 )
             })?;
-            let (caller, name) =
-                (&self.call.caller, qualify(self.images.namespace().unwrap_or(DEFAULT_NAMESPACE), name));
+            let caller = &self.call.caller;
+            let name = qualify(self.images.namespace().unwrap_or(DEFAULT_NAMESPACE), name);
             let namespace = namespace_of(&name);
             caller.require(Action::WriteContent, namespace).map_err(|error| self.deny(&error.to_string()))?;
             // Apply the same access check as for backup credentials, because a build also reads the secret directly
@@ -150,7 +151,8 @@ impl BuildNode {
     fn deny(&self, message: &str) -> anyhow::Error {
         let namespace = self.images.namespace().unwrap_or_default();
         let mut record = audit::record(&self.call.caller.identity, "image.build", namespace, "");
-        (record.denied, record.detail) = (true, message.to_owned());
+        record.denied = true;
+        record.detail = message.to_owned();
         audit_queue::push(record);
         anyhow!("{message}")
     }

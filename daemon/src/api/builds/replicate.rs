@@ -20,9 +20,12 @@ pub(super) async fn copy_to_second_manager(
     request: pb::CopyImageRequest,
 ) -> Result<()> {
     let state = member.manager().context("this node is not a manager")?.cluster().state();
-    let (own_id, mut copies) = (member.identity().node, FuturesUnordered::new());
+    let own_id = member.identity().node;
+    let mut copies = FuturesUnordered::new();
     for node in state.nodes().filter(|node| node.role == Role::Manager && node.status == NodeStatus::Ready) {
-        let (id, hostname, request) = (node.id.to_string(), node.hostname.clone(), request.clone());
+        let id = node.id.to_string();
+        let hostname = node.hostname.clone();
+        let request = request.clone();
         if id != own_id {
             let request = rswarm_base::image_namespace::request(request, namespace);
             let mut client = AgentClient::new(member.dialer().channel(&id, &node.addr, Purpose::Calls)?);

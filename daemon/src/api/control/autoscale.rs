@@ -16,7 +16,8 @@ impl pb::autoscaling_server::Autoscaling for Control {
         &self,
         request: Request<pb::SetAutoscaleRequest>,
     ) -> Reply<pb::UpdateServiceResponse> {
-        let (request_id, request) = (request_id(&request)?, request.into_inner());
+        let request_id = request_id(&request)?;
+        let request = request.into_inner();
         let policy = request.policy.map(AutoscalePolicy::try_from).transpose();
         let policy = policy.map_err(|error| Status::invalid_argument(format!("policy.{error}")))?;
         let version = version(request.version);
@@ -44,8 +45,8 @@ impl Control {
         operation: impl FnOnce(String) -> AdmissionRequest,
     ) -> Reply<pb::UpdateServiceResponse> {
         let state = self.read_linearizable().await?;
-        let (repeated, before) =
-            (is_already_applied(&state, request_id), find_service(&state, name).map_err(rejected)?);
+        let repeated = is_already_applied(&state, request_id);
+        let before = find_service(&state, name).map_err(rejected)?;
         let committed =
             self.submit(request_id, with_author(author, operation(before.id.to_string()))).await?;
         let warnings = self.service_warnings(&state, before.id)?;

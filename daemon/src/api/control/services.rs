@@ -163,7 +163,8 @@ impl Control {
         } else {
             names.iter().map(|name| find_service(state, name)).collect::<Result<_, _>>().map_err(rejected)?
         };
-        let (state, count) = (state.clone(), services.len());
+        let state = state.clone();
+        let count = services.len();
         let build = move || pb::ListServicesResponse {
             statuses: services
                 .iter()
@@ -189,7 +190,8 @@ impl Control {
             return view_state.respond(pb::ListTasksResponse::default());
         }
         let count = requested.select_from(state).take(INLINE_OBJECTS_MAX + 1).count();
-        let (state, brief) = (state.clone(), *brief);
+        let state = state.clone();
+        let brief = *brief;
         view_state.respond(build_list(count, move || list_tasks(&state, &requested, brief)).await?)
     }
 

@@ -182,7 +182,8 @@ impl Local {
         let unlock_key = request.autolock.then(generate_unlock_key);
         if let (Some(key), Some(Change::Init(cluster))) = (&unlock_key, changes.first_mut()) {
             ensure!(cluster.level >= autolock::LEVEL, "autolock needs feature level {}", autolock::LEVEL);
-            (cluster.unlock_key, cluster.unlock_key_id) = (Some(key.clone()), fingerprint(key));
+            cluster.unlock_key = Some(key.clone());
+            cluster.unlock_key_id = fingerprint(key);
         }
 
         let (key_pem, csr) = ca::generate_key_and_csr()?;

@@ -26,7 +26,8 @@ pub(super) async fn forward(
         }
         return Ok(());
     }
-    let (mut batches, mut filter) = (lines.ready_chunks(BATCH_MAX), LineFilter::<u64>::new(pattern.clone()));
+    let mut batches = lines.ready_chunks(BATCH_MAX);
+    let mut filter = LineFilter::<u64>::new(pattern.clone());
     loop {
         let batch = batches.next().await;
         let is_last = batch.is_none();

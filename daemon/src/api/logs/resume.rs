@@ -30,7 +30,8 @@ impl Cursor {
 
     /// Records that the node has accepted the request.
     pub(super) fn mark_connected(&mut self) {
-        (self.failed_at, self.duplicates) = (None, self.last.1);
+        self.failed_at = None;
+        self.duplicates = self.last.1;
     }
 
     /// Whether the node has been unreachable since an earlier attempt.
@@ -45,7 +46,8 @@ impl Cursor {
             self.duplicates -= u64::from(at_ns == last_ns);
             return false;
         }
-        (self.duplicates, self.last) = (0, (at_ns, if at_ns == last_ns { count + 1 } else { 1 }));
+        self.duplicates = 0;
+        self.last = (at_ns, if at_ns == last_ns { count + 1 } else { 1 });
         true
     }
 

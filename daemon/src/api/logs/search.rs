@@ -77,7 +77,8 @@ impl Sorting {
         let send = |line| async move {
             sink.send(Ok(line)).await.map_err(|_| Status::cancelled("client disconnected"))
         };
-        let (mut sorter, mut has_overflowed) = (Sorter::new(self.tail, SORT_BYTES_MAX), false);
+        let mut sorter = Sorter::new(self.tail, SORT_BYTES_MAX);
+        let mut has_overflowed = false;
         while let Some(line) = lines.recv().await {
             if !self.is_enabled || !line.note.is_empty() {
                 send(line).await?;
@@ -143,7 +144,9 @@ impl Search {
     /// Reads the logs of current and new tasks.
     async fn follow(&self, view: StateView, selection: Selection) -> Result<(), Status> {
         let mut watch = view.watch();
-        let (mut seen, mut readers, mut tail) = (BTreeSet::new(), FuturesUnordered::new(), self.filter.tail);
+        let mut seen = BTreeSet::new();
+        let mut readers = FuturesUnordered::new();
+        let mut tail = self.filter.tail;
         let mut deadline = Box::pin(sleep_past_deadline(self.request.until_ms));
         loop {
             watch.mark_unchanged();
@@ -229,7 +232,8 @@ impl Search {
             let channel = self.dialer.probed_channel(&node.id.to_string(), &node.addr, Purpose::Calls).await;
             let channel = channel.map_err(|error| format!("{error:#}"))?;
             let reads = stream::iter(0..logs.len()).map(|index| {
-                let (channel, log) = (channel.clone(), &logs[index]);
+                let channel = channel.clone();
+                let log = &logs[index];
                 async move { self.read_log(channel, log, &mut self.cursor(log, tail)).await }
             });
             let mut reads = reads.buffer_unordered(CONCURRENT_LOGS);

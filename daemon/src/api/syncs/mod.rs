@@ -46,7 +46,8 @@ impl pb::syncs_server::Syncs for Control {
     }
 
     async fn plan_sync(&self, request: Request<pb::PutSyncRequest>) -> Reply<pb::SyncPlan> {
-        let (sync, state) = (self.parse_sync(request.into_inner())?, self.unrestricted_state()?);
+        let sync = self.parse_sync(request.into_inner())?;
+        let state = self.unrestricted_state()?;
         let operation = AdmissionRequest::ChangeSync { name: sync.name.clone(), action: add_action(&sync) };
         admit_as(&state, self.caller(), None, &operation, state.cluster_time()).map_err(rejected)?;
         self.audit_call("sync.plan", &sync.name, format!("url={}", sync.spec.url));
@@ -54,7 +55,8 @@ impl pb::syncs_server::Syncs for Control {
     }
 
     async fn add_sync(&self, request: Request<pb::PutSyncRequest>) -> Reply<pb::PutSyncResponse> {
-        let (id, sync) = (request_id(&request)?, self.parse_sync(request.into_inner())?);
+        let id = request_id(&request)?;
+        let sync = self.parse_sync(request.into_inner())?;
         self.change_sync(id, &sync.name, add_action(&sync)).await?;
         Ok(Response::new(pb::PutSyncResponse { webhook_path: webhooks::path(&sync.name) }))
     }
@@ -62,7 +64,8 @@ impl pb::syncs_server::Syncs for Control {
     async fn update_sync(&self, request: Request<pb::PutSyncRequest>) -> Reply<pb::PutSyncResponse> {
         let id = request_id(&request)?;
         let sync = self.parse_sync(request.into_inner())?;
-        let (name, state) = (sync.name.clone(), self.unrestricted_state()?);
+        let name = sync.name.clone();
+        let state = self.unrestricted_state()?;
         let action = SyncAction::Update { spec: Box::new(sync.spec.clone()), secrets: sync.secrets.clone() };
         // Verify that the new token works before it replaces the stored one, which users cannot read back.
         if sync.secrets.token.is_some()
@@ -83,8 +86,8 @@ impl pb::syncs_server::Syncs for Control {
     }
 
     async fn poll_sync(&self, request: Request<pb::PollSyncRequest>) -> Reply<pb::SyncResponse> {
-        let (id, pb::PollSyncRequest { name, retry, confirm }) =
-            (request_id(&request)?, request.into_inner());
+        let id = request_id(&request)?;
+        let pb::PollSyncRequest { name, retry, confirm } = request.into_inner();
         let sync = self.sync_to_deploy(&name).await?;
         let name = &sync.name;
         if sync.paused {
@@ -109,13 +112,15 @@ impl pb::syncs_server::Syncs for Control {
     }
 
     async fn pause_sync(&self, request: Request<pb::PauseSyncRequest>) -> Reply<pb::SyncResponse> {
-        let (id, pb::PauseSyncRequest { name, duration_ms }) = (request_id(&request)?, request.into_inner());
+        let id = request_id(&request)?;
+        let pb::PauseSyncRequest { name, duration_ms } = request.into_inner();
         self.change_sync(id, &name, SyncAction::Pause(duration_ms.map(Duration::from_millis))).await?;
         Ok(Response::new(pb::SyncResponse::default()))
     }
 
     async fn resume_sync(&self, request: Request<pb::SyncRequest>) -> Reply<pb::SyncResponse> {
-        let (id, name) = (request_id(&request)?, request.into_inner().name);
+        let id = request_id(&request)?;
+        let name = request.into_inner().name;
         let sync = self.sync_to_deploy(&name).await?;
         self.change_sync(id, &name, SyncAction::Resume).await?;
         self.sync_leadership()?.sync_polls.update(&sync.name, |it| it.requested += 1);
@@ -123,10 +128,11 @@ impl pb::syncs_server::Syncs for Control {
     }
 
     async fn rollback_sync(&self, request: Request<pb::RollbackSyncRequest>) -> Reply<pb::SyncResponse> {
-        let (id, pb::RollbackSyncRequest { name, to, author, options }) =
-            (request_id(&request)?, request.into_inner());
+        let id = request_id(&request)?;
+        let pb::RollbackSyncRequest { name, to, author, options } = request.into_inner();
         let sync = self.sync_to_deploy(&name).await?;
-        let (before, mut sets) = (self.unrestricted_state()?, Vec::new());
+        let before = self.unrestricted_state()?;
+        let mut sets = Vec::new();
         if !is_already_applied(&before, id) {
             for release in sync_rollback_targets(&before, &sync, &to).map_err(rejected)? {
                 let rollback = AdmissionRequest::RollbackSet {
@@ -143,7 +149,8 @@ impl pb::syncs_server::Syncs for Control {
     }
 
     async fn remove_sync(&self, request: Request<pb::RemoveSyncRequest>) -> Reply<pb::SyncResponse> {
-        let (id, pb::RemoveSyncRequest { name, with_stacks }) = (request_id(&request)?, request.into_inner());
+        let id = request_id(&request)?;
+        let pb::RemoveSyncRequest { name, with_stacks } = request.into_inner();
         let sync = find_sync(&*self.read_linearizable().await?, &name).unwrap_or_default();
         let sets = Vec::from_iter(
             sync.stacks

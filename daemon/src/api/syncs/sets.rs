@@ -30,7 +30,8 @@ impl ApplySetChecks for Control {
         wire: pb::DeclaredSet,
         source: &mut StackSource,
     ) -> Result<(), Blocker> {
-        let (control, node) = (self.for_caller(Arc::new(caller(sync))), (self.local_node_id)());
+        let control = self.for_caller(Arc::new(caller(sync)));
+        let node = (self.local_node_id)();
         let state = control.cluster().map_err(blocker)?.state();
         let mut set = parse_declared_set(wire).map_err(blocker)?;
         control.authorize_set(&node, &mut set).map_err(blocker)?;
@@ -58,7 +59,8 @@ impl ApplySetChecks for Control {
     }
 
     async fn check_files(&self, sync: &GitSync, set: &DeclaredSet) -> Result<(), Blocker> {
-        let (control, request) = (self.for_caller(Arc::new(caller(sync))), Request::ApplySet(set.clone()));
+        let control = self.for_caller(Arc::new(caller(sync)));
+        let request = Request::ApplySet(set.clone());
         let state = self.unrestricted_state().map_err(blocker)?;
         control.check_uploads(&state, &request).await.map_err(blocker)
     }
@@ -113,13 +115,15 @@ impl Control {
 
     /// Fetches the newest commit, and makes a dry run for each stack.
     pub(super) async fn plan_commit(&self, sync: &GitSync) -> Result<pb::SyncPlan, Status> {
-        let (control, member) = (self.for_caller(Arc::new(caller(sync))), self.member()?);
+        let control = self.for_caller(Arc::new(caller(sync)));
+        let member = self.member()?;
         let reader = Reader::new(&member, self.cluster()?.unrestricted(), Arc::new(self.clone()));
         let failed = |error: SourceError| Status::failed_precondition(error.message);
         let head = reader.poll(sync).await.map_err(failed)?;
         let checkout = reader.fetch(sync, &head, true).await.map_err(failed)?;
         let (commit, warnings) = reader.read(sync, &checkout, true).await;
-        let (state, mut stacks) = (self.unrestricted_state()?, Vec::new());
+        let state = self.unrestricted_state()?;
+        let mut stacks = Vec::new();
         for (source, mut warnings) in commit.stacks.iter().zip(warnings) {
             warnings.extend(pause_notice(&state, &source.name));
             let planned = to_planned_stack(control.plan_source(sync, &commit.id, source).await, warnings);

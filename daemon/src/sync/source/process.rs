@@ -53,7 +53,8 @@ async fn exchange_messages(
 ) -> Result<Vec<u8>> {
     let (socket, input) = std::os::unix::net::UnixStream::pair()?;
     socket.set_nonblocking(true)?;
-    let (mut socket, api) = (UnixStream::from_std(socket)?, api.map(UnixStream::into_std).transpose()?);
+    let mut socket = UnixStream::from_std(socket)?;
+    let api = api.map(UnixStream::into_std).transpose()?;
     let mut child = Command::new("/proc/self/exe")
         .arg0("rswarm")
         .args([COMMAND, cgroup])
@@ -66,7 +67,8 @@ async fn exchange_messages(
         .kill_on_drop(true)
         .spawn()
         .context("cannot start the sync process")?;
-    let (line, mut response) = (json_line(job)?, Vec::new());
+    let line = json_line(job)?;
+    let mut response = Vec::new();
     let exchange = async {
         socket.write_all(line.as_bytes()).await?;
         for part in attachment {

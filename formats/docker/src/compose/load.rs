@@ -74,7 +74,8 @@ pub fn parse_yaml(bytes: &[u8]) -> Result<Vec<Node>, SyntaxError> {
 /// # Errors
 /// If the bytes are not valid YAML, or exceed a limit.
 pub fn parse_yaml_with_duplicates(bytes: &[u8]) -> Result<(Vec<Node>, Vec<SyntaxError>), SyntaxError> {
-    let (text, mut duplicates) = (text::decode_text(bytes)?, Vec::new());
+    let text = text::decode_text(bytes)?;
+    let mut duplicates = Vec::new();
     let (mut budget, mut merge_tags) = Default::default();
     let documents =
         yaml::parse_documents(&Arc::default(), &text, &mut budget, &mut merge_tags, &mut duplicates)?;
@@ -125,8 +126,8 @@ impl<'a> Loader<'a> {
 
     fn load(mut self, options: &Options) -> LoadResult {
         let scope = FileScope { number: 0, folder: String::new(), variables: self.files.variables.clone() };
-        let (mut root, mut disabled) =
-            (self.merge_files(&options.files, &scope, &mut Vec::new()), BTreeMap::new());
+        let mut root = self.merge_files(&options.files, &scope, &mut Vec::new());
+        let mut disabled = BTreeMap::new();
         if let Some(root) = &mut root
             && self.needed_files.is_empty()
         {

@@ -25,7 +25,8 @@ mod tests {
 
     #[test]
     fn a_containers_id_repeats_that_of_its_task() {
-        let (task, id) = (TaskId(0xfeed_beef), "00000000feedbeef".repeat(4));
+        let task = TaskId(0xfeed_beef);
+        let id = "00000000feedbeef".repeat(4);
         assert_eq!((container_id(task), from_task_id_text(&task.to_string())), (id.clone(), id));
         assert_eq!(from_task_id_text("a name"), "a name");
     }

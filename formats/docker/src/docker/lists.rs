@@ -24,13 +24,15 @@ pub fn parse_inspect_files(files: &Files) -> Declared {
                 Ok(Json::Array(objects)) => {
                     for (index, (object, start)) in objects.iter().zip(lines.item_offsets(start)).enumerate()
                     {
-                        (source.start, source.field_path) = (start, FieldPath::default().item(index));
+                        source.start = start;
+                        source.field_path = FieldPath::default().item(index);
                         source.declare(object, &mut declared, &mut names);
                     }
                 }
                 Ok(object) => source.declare(&object, &mut declared, &mut names),
                 Err(error) => {
-                    let (line, text) = (error.line(), error.to_string());
+                    let line = error.line();
+                    let text = error.to_string();
                     declared.diagnostics.push(source.diagnostic_at_line(
                         line,
                         FieldPath::default(),

@@ -127,7 +127,8 @@ impl Build {
 impl<'a> BuildOrder<'a> {
     /// Orders the builds of the `requested` services, and of the services that they use as contexts.
     pub fn new(builds: &'a BTreeMap<String, Build>, requested: &BTreeSet<String>) -> Self {
-        let (mut order, mut needed) = (Self::default(), BTreeMap::<&str, Dependencies>::new());
+        let mut order = Self::default();
+        let mut needed = BTreeMap::<&str, Dependencies>::new();
         let mut next = Vec::from_iter(requested.iter().rev());
         while let Some(name) = next.pop() {
             let Some(build) = builds.get(name).filter(|_| !needed.contains_key(name.as_str())) else {

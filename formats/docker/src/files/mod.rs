@@ -135,8 +135,8 @@ impl Declared {
 
     /// Keeps only the `names` services and the objects they use, plus their dependencies if `has_dependencies` is set.
     pub fn select(&mut self, names: &BTreeSet<String>, has_dependencies: bool) {
-        let (mut others, mut next) =
-            (std::mem::take(&mut self.services), Vec::from_iter(names.iter().cloned()));
+        let mut others = std::mem::take(&mut self.services);
+        let mut next = Vec::from_iter(names.iter().cloned());
         while let Some(name) = next.pop() {
             let Some(service) = others.remove(&name) else { continue };
             next.extend(service.spec.depends_on.keys().filter(|_| has_dependencies).cloned());

@@ -17,7 +17,8 @@ pub fn format_duration(duration: Duration) -> String {
         };
         return format!("{}{unit}", format_decimal(nanos, scale));
     }
-    let (minutes, remainder) = (nanos / 60_000_000_000, nanos % 60_000_000_000);
+    let minutes = nanos / 60_000_000_000;
+    let remainder = nanos % 60_000_000_000;
     let seconds = format_decimal(remainder, 1_000_000_000);
     match (minutes / 60, minutes % 60) {
         (0, 0) => format!("{seconds}s"),
@@ -28,7 +29,8 @@ pub fn format_duration(duration: Duration) -> String {
 
 /// `value / scale`, exactly, without trailing zeros; `scale` is a power of ten.
 fn format_decimal(value: u128, scale: u128) -> String {
-    let (whole, remainder) = (value / scale, value % scale);
+    let whole = value / scale;
+    let remainder = value % scale;
     if remainder == 0 {
         return whole.to_string();
     }

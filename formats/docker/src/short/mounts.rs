@@ -10,10 +10,18 @@ const KEYS: &str = "type, source, target, readonly, scope, bind-propagation, tmp
 /// A mount as a line of CSV: `type=volume,source=db,target=/data`,
 /// `type=bind,source=/srv,target=/data,readonly` or `type=tmpfs,target=/tmp,tmpfs-size=64m,tmpfs-mode=1777`.
 pub fn mount(text: &str) -> Result<Mount, String> {
-    let (mut kind, mut source, mut target) = (None, None, None);
-    let (mut read_only, mut no_copy, mut size_bytes, mut mode) = (false, false, None, None);
-    let (mut spec, mut propagation, mut exec) = (VolumeSpec::default(), None, false);
-    let (parts, mut scope) = (split_fields(text)?, VolumeScope::Auto);
+    let mut kind = None;
+    let mut source = None;
+    let mut target = None;
+    let mut read_only = false;
+    let mut no_copy = false;
+    let mut size_bytes = None;
+    let mut mode = None;
+    let mut spec = VolumeSpec::default();
+    let mut propagation = None;
+    let mut exec = false;
+    let parts = split_fields(text)?;
+    let mut scope = VolumeScope::Auto;
     for part in &parts {
         let (key, value) =
             part.split_once('=').map_or((part.as_str(), None), |(key, value)| (key, Some(value)));
@@ -187,7 +195,11 @@ pub fn parse_volume(text: &str) -> Result<Mount, String> {
 pub fn parse_tmpfs(text: &str) -> Result<Mount, String> {
     let (target, options) = text.split_once(':').unwrap_or((text, ""));
     require_absolute(target)?;
-    let (mut size_bytes, mut mode, mut exec, mut uid, mut gid) = (None, None, false, 0, 0);
+    let mut size_bytes = None;
+    let mut mode = None;
+    let mut exec = false;
+    let mut uid = 0;
+    let mut gid = 0;
     let id = |text: &str| {
         text.parse()
             .map_err(|_| format!("`{}` is not a numeric user or group ID", sanitize_for_display(text)))
@@ -327,7 +339,8 @@ mod tests {
             assert!(error.contains(why), "{text}: {error}");
         }
         assert_eq!(parse_tmpfs("/run"), mount("type=tmpfs,dst=/run"));
-        let (short, long) = ("/run:rw,exec,size=65536k", "type=tmpfs,dst=/run,tmpfs-size=64m,tmpfs-exec");
+        let short = "/run:rw,exec,size=65536k";
+        let long = "type=tmpfs,dst=/run,tmpfs-size=64m,tmpfs-exec";
         assert_eq!(parse_tmpfs(short), mount(long));
         assert_eq!(parse_tmpfs("/run:noexec,mode=1770"), mount("type=tmpfs,dst=/run,tmpfs-mode=1770"));
         assert!(parse_tmpfs("run").is_err() && parse_tmpfs("/run:uid=me").is_err());

@@ -49,8 +49,8 @@ fn split_zone(text: &str) -> Option<(&str, Option<i32>)> {
     };
     let digits = text[at + 1..].replacen(':', "", 1);
     let (hours, minutes) = digits.split_at_checked(2)?;
-    let (hours, minutes) =
-        (hours.parse::<u8>().ok()?, if minutes.is_empty() { 0 } else { minutes.parse::<u8>().ok()? });
+    let hours = hours.parse::<u8>().ok()?;
+    let minutes = if minutes.is_empty() { 0 } else { minutes.parse::<u8>().ok()? };
     let seconds = (i32::from(hours) * 60 + i32::from(minutes)) * 60;
     let signed = if text[at..].starts_with('-') { -seconds } else { seconds };
     (hours < 24 && minutes < 60).then_some((text[..at].trim_end(), Some(signed)))
@@ -65,7 +65,8 @@ fn parse_wall_time(text: &str) -> Option<u64> {
             .ok()?;
     let day_ms = u64::try_from(day.duration_since(date(1970, 1, 1)).as_millis()).ok()?;
     let mut time = time.split(':');
-    let (hour, minute) = (time.next()?.parse::<u64>().ok()?, time.next().unwrap_or("0").parse::<u64>().ok()?);
+    let hour = time.next()?.parse::<u64>().ok()?;
+    let minute = time.next().unwrap_or("0").parse::<u64>().ok()?;
     let millis = u64::try_from(parse_fixed_point(time.next().unwrap_or("0"), 1000)?).ok()?;
     (hour < 24 && minute < 60 && millis < 61_000).then(|| day_ms + (hour * 60 + minute) * 60_000 + millis)
 }

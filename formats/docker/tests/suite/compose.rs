@@ -39,7 +39,8 @@ fn options() -> Options {
 
 /// Reads a project as the stack `shop`.
 pub fn declared(project: &str) -> Declared {
-    let (mut files, options) = (files(project), options());
+    let mut files = files(project);
+    let options = options();
     for _ in 0..9 {
         let needs = match read(&files, &options) {
             ReadResult::Done(declared) => return declared,
@@ -210,7 +211,8 @@ const CONTAINER: &[Case] = &[
     ("healthcheck: {test: curl -f localhost, interval: 1m30s, retries: 5}", |s| {
         let health = &mut container(s).health;
         health.test = HealthTest::Probe(Probe::Shell("curl -f localhost".into()));
-        (health.interval, health.retries) = (Some(Duration::from_secs(90)), Some(5));
+        health.interval = Some(Duration::from_secs(90));
+        health.retries = Some(5);
     }),
     ("healthcheck: {disable: true, interval: 5s}", |s| container(s).health.test = HealthTest::None),
     ("hostname: '{{.Node.Hostname}}'", |s| container(s).hostname = Some("{{.Node.Hostname}}".into())),
@@ -259,7 +261,8 @@ const CONTAINER: &[Case] = &[
         container(s).options.ulimits = [("nofile".to_owned(), Ulimit { soft: 10, hard: 20 })].into();
     }),
     ("use_api_socket: true", |s| {
-        let (source, target) = ("/var/run/docker.sock".to_owned(), "/var/run/docker.sock".to_owned());
+        let source = "/var/run/docker.sock".to_owned();
+        let target = "/var/run/docker.sock".to_owned();
         let propagation = Propagation::Private;
         container(s).mounts =
             vec![Mount::Bind { source, target, read_only: false, propagation, scope: Default::default() }];
@@ -268,7 +271,9 @@ const CONTAINER: &[Case] = &[
     ("userns_mode: auto", |s| container(s).options.userns = Userns::Auto),
     ("volumes: ['data:/data:ro']", |s| container(s).mounts = vec![volume("shop_data", true)]),
     ("volumes: ['~/h:/b:ro,z']", |s| {
-        let (source, target, propagation) = ("/home/ann/h".into(), "/b".into(), Propagation::Private);
+        let source = "/home/ann/h".into();
+        let target = "/b".into();
+        let propagation = Propagation::Private;
         container(s).mounts =
             vec![Mount::Bind { source, target, read_only: true, propagation, scope: Default::default() }];
     }),
@@ -310,7 +315,8 @@ const SERVICE: &[Case] = &[
     }),
     ("deploy: {resources: {limits: {cpus: '0.50', memory: 50M, pids: 10}}}", |s| {
         let resources = &mut task(s).resources;
-        (resources.limits.nano_cpus, resources.limits.memory_bytes) = (500_000_000, 50 << 20);
+        resources.limits.nano_cpus = 500_000_000;
+        resources.limits.memory_bytes = 50 << 20;
         resources.bounds.pids = Some(10);
     }),
     (
@@ -322,7 +328,8 @@ const SERVICE: &[Case] = &[
     }),
     ("deploy: {restart_policy: {condition: none}}", |s| task(s).restart.condition = RestartCondition::None),
     ("deploy: {update_config: {parallelism: 0, order: start-first}}", |s| {
-        (s.update.parallelism, s.update.order) = (0, UpdateOrder::StartFirst);
+        s.update.parallelism = 0;
+        s.update.order = UpdateOrder::StartFirst;
     }),
     ("mem_limit: 64m", |s| task(s).resources.limits.memory_bytes = 64 << 20),
     ("mem_reservation: 64m", |s| task(s).resources.reservations.memory_bytes = 64 << 20),
@@ -344,7 +351,8 @@ const SERVICE: &[Case] = &[
     }),
     ("restart: on-failure:3", |s| {
         let restart = &mut task(s).restart;
-        (restart.condition, restart.max_attempts) = (RestartCondition::OnFailure, Some(3));
+        restart.condition = RestartCondition::OnFailure;
+        restart.max_attempts = Some(3);
     }),
     ("restart: no", |s| task(s).restart.condition = RestartCondition::None),
     ("restart: unless-stopped", |_| ()),
@@ -372,7 +380,8 @@ fn a_merged_file_declares_the_same() {
     for (line, _) in CONTAINER.iter().chain(SERVICE) {
         let text = project(line);
         let LoadResult::Done(merged) = load(&files(&text), &options()) else { panic!("{line}") };
-        let (first, again) = (declared(&text), declared(&write(&merged.root)));
+        let first = declared(&text);
+        let again = declared(&write(&merged.root));
         assert_eq!(first.services, again.services, "{line}");
         assert_eq!((first.networks, first.contents), (again.networks, again.contents), "{line}");
     }

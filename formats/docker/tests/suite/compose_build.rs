@@ -175,7 +175,8 @@ services:
         "services: {web: {build: {context: app, ssh: [a=sock], additional_contexts: {db: 'service:db'}}}}";
     let db = "services: {db: {build: {additional_contexts: [sql=../sql]}}, git: {build: 'https://git.test/a.git'}}";
     let builds = declare(project, &[("base/web.yaml", web), ("db/compose.yaml", db), ("db/.env", "")]).builds;
-    let (web, db) = (&builds["shop_web"].spec, &builds["shop_db"].spec);
+    let web = &builds["shop_web"].spec;
+    let db = &builds["shop_db"].spec;
     assert_eq!((&web.context, &db.context), (&directory("base/app"), &directory("db")));
     assert_eq!(web.ssh, map([("a", Some("base/sock".into())), ("default", None)]));
     assert_eq!(web.additional_contexts["db"], AdditionalContext::Service("shop_db".into()));

@@ -183,7 +183,8 @@ fn an_override_replaces_lists_and_keeps_other_options() {
     let over = "---\nvolumes: {data: {x-backup: {to: ['node:c'], before: [two]}}}\n\
                 services: {report: {x-cron: {overlap: allow}}}\n---\nservices: {report: {x-cron: ['@hourly']}}";
     let merged = valid(declared(&(project("{to: ['node:b'], before: [one], after: [end]}") + over)));
-    let (backup, cron) = (&merged.backups["shop_data"], &merged.cron_jobs["shop_report"]);
+    let backup = &merged.backups["shop_data"];
+    let cron = &merged.cron_jobs["shop_report"];
     let lists = [&backup.destinations, &backup.before, &backup.after, &cron.schedule.expressions];
     assert_eq!(lists.map(|list| list.concat()), ["node:c", "two", "end", "@hourly"]);
     assert_eq!(cron.overlap, Overlap::Allow);

@@ -89,7 +89,8 @@ impl Key {
 }
 
 fn add_samples<T: Sample>(rows: &mut Rows, show: impl Fn(&T) -> Value) {
-    let (mut runner, values) = (TestRunner::deterministic(), T::sample());
+    let mut runner = TestRunner::deterministic();
+    let values = T::sample();
     for _ in 0..100 {
         Key::default().add(&show(&values.new_tree(&mut runner).expect("a value").current()), rows);
     }

@@ -122,7 +122,9 @@ proptest! {
         let json = serde_json::from_str(&network::render_network(&network).to_json()).expect("it is JSON");
         let (read, notes) = read::parse_network(&json).expect("it is a network");
         let Network { name, subnet, gateway, mtu, labels, attachable, internal, isolated, ip_range, .. } = network;
-        let (subnet, gateway, mtu) = (Some(subnet), Some(gateway), Some(mtu));
+        let subnet = Some(subnet);
+        let gateway = Some(gateway);
+        let mtu = Some(mtu);
         let spec = NetworkSpec { name, labels, subnet, prefix: None, gateway, mtu, attachable, internal, isolated, ip_range };
         prop_assert_eq!((read, notes), (spec, Vec::new()));
     }
@@ -135,9 +137,11 @@ proptest! {
         joined in Network::sample(),
         (shares, is_left) in any::<(bool, bool)>(),
     ) {
-        let (version, spec) = (tasks[0].spec_version, tasks[0].spec.clone());
+        let version = tasks[0].spec_version;
+        let spec = tasks[0].spec.clone();
         for task in &mut tasks {
-            (task.service, task.spec_version) = (owner.id, version);
+            task.service = owner.id;
+            task.spec_version = version;
             if shares {
                 task.spec = spec.clone();
             }
@@ -223,7 +227,8 @@ pub(crate) fn possible(mut spec: ServiceSpec) -> ServiceSpec {
         some(&mut port.published);
     }
     for route in &mut endpoint.http {
-        (route.address, route.port) = (word(&route.address).to_ascii_lowercase(), route.port.max(1));
+        route.address = word(&route.address).to_ascii_lowercase();
+        route.port = route.port.max(1);
         route.options =
             route.options.iter().map(|it| format!("request-header={}:a,b", word(it))).take(1).collect();
     }
@@ -351,15 +356,19 @@ fn without_hidden_fields(mut spec: ServiceSpec) -> ServiceSpec {
     let task = Arc::make_mut(&mut spec.task);
     task.placement.affinities.sort_by_key(|affinity| affinity.rule);
     let container = &mut task.containers[0];
-    (container.image, container.image_digest) = (container.pinned_image(), None);
+    container.image = container.pinned_image();
+    container.image_digest = None;
     container.uses_private_images = false;
     container.name = "main".into();
     let profile = &mut container.options;
-    (profile.standalone, profile.awaits_listener) = (false, false);
-    (profile.api, profile.replaces_any_socket) = (ApiSocket::default(), false);
+    profile.standalone = false;
+    profile.awaits_listener = false;
+    profile.api = ApiSocket::default();
+    profile.replaces_any_socket = false;
     (profile.api_namespaces, profile.restricts_volumes) = Default::default();
     for (_, file) in profile.content_files_mut() {
-        (file.payload, file.template) = (PayloadId::default(), false);
+        file.payload = PayloadId::default();
+        file.template = false;
     }
     spec
 }

@@ -130,7 +130,8 @@ fn lowercase_keys(json: &Json) -> Json {
 /// A request with any of Docker's fields, in any spelling.
 fn request() -> impl Strategy<Value = Json> {
     (ServiceSpec::sample(), prop::collection::vec(any::<bool>(), 61)).prop_map(|(spec, choices)| {
-        let (mut json, mut choices) = (written(&possible(spec)), choices.into_iter().cycle());
+        let mut json = written(&possible(spec));
+        let mut choices = choices.into_iter().cycle();
         drop_keys(&mut json);
         vary(&mut json, &mut || choices.next() == Some(true));
         json
@@ -200,7 +201,8 @@ fn changes_by_other_clients_show_through() {
 
 #[test]
 fn only_a_forced_update_resolves_a_tag_again() {
-    let (before, mut request) = (submit(&web(), None), web());
+    let before = submit(&web(), None);
+    let mut request = web();
     request["Mode"] = json!({ "replicated": { "Replicas": 0 } });
     assert_eq!(submit(&request, Some(&before)).task, before.task);
     request["TaskTemplate"]["ForceUpdate"] = json!(1);

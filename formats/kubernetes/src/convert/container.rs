@@ -10,7 +10,8 @@ impl<'a> Converter<'a> {
     /// Converts a pod's containers. The first becomes the Compose service being built, and the others become services
     /// with `network_mode: service:NAME`.
     pub(super) fn add_containers(&mut self, name: &str, pod: &Field<'a>) {
-        let (init, main) = (pod.at("initContainers").list(), pod.at("containers").list());
+        let init = pod.at("initContainers").list();
+        let main = pod.at("containers").list();
         let mut previous = None;
         for (position, container) in init.iter().chain(main.iter().skip(1)).enumerate() {
             let key = format!("{name}-{}", container["name"].text());
@@ -146,7 +147,8 @@ impl<'a> Converter<'a> {
 
     /// Converts a `volumeMounts` entry. Returns `None` if it has no Compose equivalent.
     fn add_mount(&mut self, pod: &Field<'a>, mount: &Field<'a>) -> Option<()> {
-        let (name, subpath) = (&mount["name"], mount["subPath"].as_str());
+        let name = &mount["name"];
+        let subpath = mount["subPath"].as_str();
         let mut entry =
             json!({"type": "volume", "target": mount["mountPath"], "read_only": mount["readOnly"]});
         entry["volume"] = subpath.map(|it| json!({"subpath": it})).into();
@@ -192,7 +194,8 @@ impl<'a> Converter<'a> {
 
     /// Mounts each key of a ConfigMap or Secret as a file.
     fn add_files(&mut self, mount: &Field<'a>, source: &Field<'a>, kind: &str, name_key: &str) -> Option<()> {
-        let (object, mut added) = (self.find(kind, &source.at(name_key))?, None);
+        let object = self.find(kind, &source.at(name_key))?;
+        let mut added = None;
         for (key, data) in object.at("data").map() {
             let default_items = [json!({"key": key, "path": key})];
             for item in source["items"]
@@ -206,7 +209,8 @@ impl<'a> Converter<'a> {
                     (file, Some(subpath)) if *subpath == item["path"] => file.to_owned(),
                     _ => continue,
                 };
-                let (name, content) = (format!("{}_{key}", object.name()), self.take(&data));
+                let name = format!("{}_{key}", object.name());
+                let content = self.take(&data);
                 let (section, definition) = if kind == "Secret" {
                     self.diagnostics.warn(
                         &data,

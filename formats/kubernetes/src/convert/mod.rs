@@ -102,7 +102,8 @@ impl<'a> Converter<'a> {
     /// Appends `item` to the Compose service's list at a dotted path, unless it is already there.
     fn push(&mut self, path: &str, item: impl Into<Value>) {
         let list = path.split('.').fold(&self.service, |value, key| &value[key]);
-        let (mut items, item) = (list.as_array().cloned().unwrap_or_default(), item.into());
+        let mut items = list.as_array().cloned().unwrap_or_default();
+        let item = item.into();
         if !items.contains(&item) {
             items.push(item);
         }

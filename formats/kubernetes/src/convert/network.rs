@@ -73,7 +73,8 @@ impl<'a> Converter<'a> {
                 let [host, prefix, _] = [rule.at("host"), path.at("path"), backend].map(|it| self.take(&it));
                 let has_tls =
                     rule.object.at("spec.tls").items().iter().any(|it| it["hosts"].items().contains(&host));
-                let (scheme, host) = (if has_tls { "https://" } else { "" }, host.as_str().unwrap_or("*"));
+                let scheme = if has_tls { "https://" } else { "" };
+                let host = host.as_str().unwrap_or("*");
                 self.push(
                     "x-http",
                     format!("{scheme}{host}{}={target}", prefix.text().trim_end_matches('/')),

@@ -7,7 +7,8 @@ use serde_json::json;
 
 impl<'a> Converter<'a> {
     pub(super) fn add_workload(&mut self, object: &'a Object, template: &Field<'a>) {
-        let (spec, restart) = (object.at("spec"), self.take(&template.at("spec.restartPolicy")));
+        let spec = object.at("spec");
+        let restart = self.take(&template.at("spec.restartPolicy"));
         self.copy(template, "metadata.labels=deploy.labels");
         self.copy(&spec, "replicas=deploy.replicas");
         for (key, value) in template.at("spec.nodeSelector").map() {
@@ -80,7 +81,8 @@ impl<'a> Converter<'a> {
 
     fn add_autoscaler(&mut self, object: &'a Object) {
         for autoscaler in self.objects_of_kind(&object.root(), "HorizontalPodAutoscaler") {
-            let (spec, target) = (autoscaler.at("spec"), autoscaler.at("spec.scaleTargetRef"));
+            let spec = autoscaler.at("spec");
+            let target = autoscaler.at("spec.scaleTargetRef");
             if target["kind"] != object.kind() || target["name"] != object.name() {
                 continue;
             }

@@ -126,7 +126,8 @@ fn read_data(
 }
 
 fn merge_or_replace(old: &mut Item, new: Item, keeps_data: bool) {
-    let (old_object, new_object) = (&mut old.object.0, &new.object.0);
+    let old_object = &mut old.object.0;
+    let new_object = &new.object.0;
     if let Some(fields) = old_object.as_object_mut() {
         fields.retain(|key, _| key == "metadata" || keeps_data && (key == "data" || key == "binaryData"));
     }

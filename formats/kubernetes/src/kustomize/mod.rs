@@ -22,7 +22,8 @@ const DEPTH_MAX: usize = 32;
 
 /// Builds the kustomization in `directory`. Errors name the file and the line.
 pub fn build(directory: &Path, files: &dyn Files, reader: &mut Reader) -> Result<Vec<Document>, String> {
-    let (mut loader, mut items) = (Loader::new(files, reader), Vec::new());
+    let mut loader = Loader::new(files, reader);
+    let mut items = Vec::new();
     let kustomization = loader.kustomization(&files.canonicalize(directory)?)?;
     accumulate(&mut loader, &kustomization, &[], &mut items)?;
     items.iter_mut().filter(|item| item.needs_hash).for_each(generators::append_hash);

@@ -35,7 +35,8 @@ fn apply_one(
     patch: Object,
     items: &mut Vec<Item>,
 ) -> Result<(), String> {
-    let (patch_key, mut patch) = (patch.key(), patch.0);
+    let patch_key = patch.key();
+    let mut patch = patch.0;
     let target = entry.at("target").present().map(|target| Target::new(&target)).transpose()?;
     let is_selected =
         |item: &Item| target.as_ref().map_or_else(|| item.has_or_had_key(&patch_key), |it| it.matches(item));
@@ -64,7 +65,8 @@ fn apply_one(
         }
     }
     for item in items.iter_mut().filter(|item| is_selected(item)) {
-        let (key, bytes) = (item.object.key(), item.object.0.to_string().len());
+        let key = item.object.key();
+        let bytes = item.object.0.to_string().len();
         let patched = match &patch {
             Value::Array(operations) => apply_operations(&mut item.object.0, operations),
             _ => patch::strategic(&key.kind, &mut item.object.0, &patch),

@@ -49,7 +49,8 @@ const REFERENCES: &[(&str, &str, &str, &str)] = &[
 pub(super) fn follow_renames(items: &mut [Item]) -> Result<(), String> {
     let mut updated = Vec::new();
     for item in items.iter() {
-        let (mut value, mut outcome) = (item.object.0.clone(), Ok(()));
+        let mut value = item.object.0.clone();
+        let mut outcome = Ok(());
         for &(referrer, path, key, kind) in REFERENCES {
             let path = match item.object.pod_template() {
                 Some(template) if referrer == POD => join_path(&template.at("spec").path, path),

@@ -118,7 +118,8 @@ impl FieldSet {
         if !node.is_granular(new) {
             return Self { is_member: old != Some(new), ..Self::default() };
         }
-        let (old_parts, parts) = (old.map(|it| node.parts(it)).unwrap_or_default(), node.parts(new));
+        let old_parts = old.map(|it| node.parts(it)).unwrap_or_default();
+        let parts = node.parts(new);
         let mut set = Self { is_member: old.is_none() && parts.is_empty(), ..Self::default() };
         for (name, (inner, value)) in parts {
             let old = old_parts.get(&name).map(|it| it.1);

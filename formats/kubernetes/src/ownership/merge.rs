@@ -73,7 +73,8 @@ fn merge_list(list: &'static FieldSchema, live: Vec<Value>, config: &[Value]) ->
     }
     // For each applied item, its live form and the items that follow it.
     let mut slots: Vec<(Value, Vec<Value>)> = vec![Default::default(); config.len()];
-    let (mut merged, mut last) = (Vec::new(), None);
+    let mut merged = Vec::new();
+    let mut last = None;
     for item in live {
         match (positions.get_mut(&item_name(list, &item)).map(VecDeque::pop_front), last) {
             (Some(Some(at)), _) => (slots[at].0, last) = (item, Some(at)),

@@ -91,8 +91,8 @@ impl<'a> Ownership<'a> {
         object: &mut Object,
         rendered: Option<&Object>,
     ) -> Result<(), Vec<Conflict>> {
-        let (mut changed, removed) =
-            (FieldSet::changed(&self.live, object), FieldSet::removed(&self.live, object));
+        let mut changed = FieldSet::changed(&self.live, object);
+        let removed = FieldSet::removed(&self.live, object);
         let own = self.entries.iter().position(|it| it.belongs_to(self.manager));
         let is_tracked = !self.entries.is_empty() || self.live.0.is_null() || self.manager.applies;
         let mut own = match own {
@@ -146,7 +146,8 @@ impl<'a> Ownership<'a> {
         let mut owned = self.applied.clone();
         self.entries.iter().filter(|it| !it.belongs_to(self.manager)).for_each(|it| owned.add(&it.fields));
         let before = self.entries.iter().find(|it| it.belongs_to(self.manager)).map(|it| &it.fields);
-        let (root, mut pruned) = (Node::root(&config), self.live.0.clone());
+        let root = Node::root(&config);
+        let mut pruned = self.live.0.clone();
         merge::prune(root, &mut pruned, before, Some(&owned));
         let mut merged = merge::merge(root, pruned, &config.0);
         if let Some(text) = last_applied {

@@ -42,7 +42,8 @@ pub fn merge(target: &mut Value, patch: &Value) -> Result<(), String> {
 /// If an operation fails, or the patch or its result is too large.
 pub fn json(target: &mut Value, patch: &Value) -> Result<(), String> {
     let operations = patch.as_array().ok_or("a JSON patch must be a list of operations")?;
-    let (mut result, mut budget) = (target.clone(), Budget(BYTES_MAX));
+    let mut result = target.clone();
+    let mut budget = Budget(BYTES_MAX);
     for (number, operation) in (1..).zip(operations) {
         operations::apply(&mut result, operation, &mut budget).map_err(|reason| {
             let path: String = operation["path"].text().escape_debug().take(200).collect();

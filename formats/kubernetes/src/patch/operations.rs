@@ -11,7 +11,8 @@ pub(super) fn apply(target: &mut Value, operation: &Value, budget: &mut Budget) 
         let text = operation[key].as_str().filter(|it| it.is_empty() || it.starts_with('/'));
         text.ok_or_else(|| format!("`{key}` must be a JSON pointer, such as /spec/replicas"))
     };
-    let (name, path) = (operation["op"].text(), pointer("path")?);
+    let name = operation["op"].text();
+    let path = pointer("path")?;
     let operand = operation.get("value").ok_or("`value` is missing");
     let value = match name {
         "add" | "replace" => operand?.clone(),

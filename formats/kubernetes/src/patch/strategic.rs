@@ -39,8 +39,8 @@ pub(super) fn merge_object(
         .map(|key| key.strip_prefix(DELETE_FROM_LIST).or(key.strip_prefix(SET_ORDER)).unwrap_or(key));
     for key in BTreeSet::from_iter(keys.filter(|key| ![PATCH, RETAIN_KEYS].contains(key))) {
         let field = table::field(type_name, key);
-        let (child, merged) =
-            (field.and_then(FieldSchema::struct_name), field.filter(|it| it.has(Flag::Merged)));
+        let child = field.and_then(FieldSchema::struct_name);
+        let merged = field.filter(|it| it.has(Flag::Merged));
         let mut old = entries.remove(key).unwrap_or_default();
         if let (Some(deleted), Some(items)) = (list(&format!("{DELETE_FROM_LIST}{key}"))?, old.as_array_mut())
         {
@@ -75,7 +75,8 @@ pub(super) fn merge_object(
 }
 
 fn merge_list(field: &FieldSchema, old: Value, patch: &[Value], order: &[Value]) -> Result<Value, String> {
-    let (name, key) = (field.name, field.merge_key);
+    let name = field.name;
+    let key = field.merge_key;
     let identify = |item: &Value| if key.is_empty() { item.to_string() } else { item[key].to_string() };
     // The first position of each key.
     let positions = |items: &[Value]| {
@@ -92,7 +93,8 @@ fn merge_list(field: &FieldSchema, old: Value, patch: &[Value], order: &[Value])
     if patch.len() > positions(patch).len() + DUPLICATE_KEYS_MAX {
         return Err(format!("`{name}` repeats more than {DUPLICATE_KEYS_MAX} items"));
     }
-    let (existing, old_count) = (positions(&items), items.len());
+    let existing = positions(&items);
+    let old_count = items.len();
     for item in patch.iter().filter(|it| !is_marker(it)) {
         if !key.is_empty() && item[key].is_null() {
             return Err(format!("each item of `{name}` needs its merge key, `{key}`"));
@@ -113,7 +115,8 @@ fn merge_list(field: &FieldSchema, old: Value, patch: &[Value], order: &[Value])
     let ranked = items.into_iter().enumerate().map(|(at, item)| (order.get(&identify(&item)), at, item));
     let (mut ordered, unranked): (Vec<_>, Vec<_>) = ranked.partition(|it| it.0.is_some());
     ordered.sort_by_key(|it| it.0);
-    let (mut unranked, mut result) = (unranked.into_iter().peekable(), Vec::new());
+    let mut unranked = unranked.into_iter().peekable();
+    let mut result = Vec::new();
     for (_, at, item) in ordered {
         while let Some(other) = unranked.next_if(|other| other.1 < at && at < old_count) {
             result.push(other.2);

@@ -10,7 +10,8 @@ fn results_match_those_of_kubectl() {
     let mut lines = CASES.lines().map(|line| line.parse::<Value>().unwrap());
     let target = lines.next().unwrap();
     for case in lines {
-        let (mut actual, mut expected) = (target.clone(), target.clone());
+        let mut actual = target.clone();
+        let mut expected = target.clone();
         let result = match case[0].text() {
             "strategic" => super::strategic("Pod", &mut actual, &case[1]),
             "merge" => super::merge(&mut actual, &case[1]),

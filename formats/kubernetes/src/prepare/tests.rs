@@ -74,7 +74,8 @@ fn a_placed_pod_can_be_written_back() {
     let old = objects(
         "{apiVersion: v1, kind: Pod, metadata: {name: a}, spec: {containers: [{name: a, image: a}]}}",
     );
-    let (mut placed, mut diagnostics) = (old[0].clone(), Diagnostics::default());
+    let mut placed = old[0].clone();
+    let mut diagnostics = Diagnostics::default();
     placed.0["spec"]["nodeName"] = "n1".into();
     prepare(&mut placed, old.first(), FieldValidation::Strict, &mut diagnostics);
     assert_eq!((&placed, diagnostics), (&old[0], Diagnostics::default()));

@@ -7,7 +7,8 @@ use crate::resource::{Resource, group_of};
 use serde_json::{Value, json};
 
 pub(super) fn upgrade(object: &mut Object, resource: &Resource, diagnostics: &mut Diagnostics) {
-    let (written, current) = (object.api_version().to_owned(), resource.api_version);
+    let written = object.api_version().to_owned();
+    let current = resource.api_version;
     if written == current {
         return;
     }

@@ -148,7 +148,8 @@ impl Normalizer<'_> {
     /// steps away in the schema.
     fn nearest_path(&self, key: &str) -> Option<String> {
         let ancestors = self.ancestors.iter().rev().cloned().enumerate();
-        let (mut queue, mut found) = (VecDeque::from_iter(ancestors), Vec::new());
+        let mut queue = VecDeque::from_iter(ancestors);
+        let mut found = Vec::new();
         while let Some((distance, (name, path))) = queue.pop_front() {
             for field in table::fields(name) {
                 if field.name == key {

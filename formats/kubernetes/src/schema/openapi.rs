@@ -12,7 +12,8 @@ const GVK: &str = "x-kubernetes-group-version-kind";
 
 /// The OpenAPI v3 document of a group and version, if it has resources.
 pub fn openapi_v3(api_version: &str) -> Option<Value> {
-    let (mut paths, mut schemas) = (Map::new(), Map::new());
+    let mut paths = Map::new();
+    let mut schemas = Map::new();
     for resource in resource::ALL.iter().filter(|it| it.api_version == api_version) {
         let gvk = json!({"group": resource.group(), "version": api_version.rsplit('/').next(), "kind": resource.kind});
         let root = table::root_type(api_version, resource.kind);

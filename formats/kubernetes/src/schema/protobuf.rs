@@ -51,7 +51,8 @@ impl<'a> WireValue<'a> {
 
     /// Decodes this value as a protobuf message and returns its fields numbered 1 to `N`.
     fn fields<const N: usize>(self) -> Option<[Self; N]> {
-        let (mut rest, mut fields) = (self.bytes()?, [Self::Absent; N]);
+        let mut rest = self.bytes()?;
+        let mut fields = [Self::Absent; N];
         while !rest.is_empty() {
             let (number, value) = read_field(&mut rest)?;
             if (1..=N as u64).contains(&number) {
@@ -129,7 +130,8 @@ impl Decoder {
 
 /// Reads one varint or length-delimited field. Kubernetes messages have no fixed-width or packed fields.
 fn read_field<'a>(rest: &mut &'a [u8]) -> Option<(u64, WireValue<'a>)> {
-    let (tag, value) = (read_varint(rest)?, read_varint(rest)?);
+    let tag = read_varint(rest)?;
+    let value = read_varint(rest)?;
     let wire = match tag & 7 {
         0 => WireValue::Varint(value),
         2 => WireValue::Bytes(rest.split_off(..usize::try_from(value).ok()?)?),

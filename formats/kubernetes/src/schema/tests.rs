@@ -8,7 +8,8 @@ fn pod(container: &Value) -> Value {
 }
 
 fn normalized(value: Value) -> (Value, String) {
-    let (mut object, mut diagnostics) = (Object(value), Diagnostics::default());
+    let mut object = Object(value);
+    let mut diagnostics = Diagnostics::default();
     normalize(&mut object, Some(Severity::Error), &mut diagnostics);
     (object.0, diagnostics.to_string())
 }

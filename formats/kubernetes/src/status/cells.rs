@@ -35,14 +35,16 @@ pub(super) fn parse_time(value: &Value) -> Option<Timestamp> {
 
 /// A duration with two or three significant digits: `90s`, `5m30s`, `26h`.
 pub(super) fn format_age(age: Duration) -> String {
-    let (seconds, minutes, hours) = (age.as_secs(), age.as_secs() / 60, age.as_secs() / 3600);
+    let seconds = age.as_secs();
+    let minutes = age.as_secs() / 60;
+    let hours = age.as_secs() / 3600;
     match (minutes, hours) {
         (..2, _) => format!("{seconds}s"),
-        (2..10, _) if seconds % 60 > 0 => format!("{minutes}m{}s", seconds % 60),
+        (2..10, _) if !seconds.is_multiple_of(60) => format!("{minutes}m{}s", seconds % 60),
         (_, ..3) => format!("{minutes}m"),
-        (_, 3..8) if minutes % 60 > 0 => format!("{hours}h{}m", minutes % 60),
+        (_, 3..8) if !minutes.is_multiple_of(60) => format!("{hours}h{}m", minutes % 60),
         (_, 3..48) => format!("{hours}h"),
-        (_, 48..192) if hours % 24 > 0 => format!("{}d{}h", hours / 24, hours % 24),
+        (_, 48..192) if !hours.is_multiple_of(24) => format!("{}d{}h", hours / 24, hours % 24),
         _ => format!("{}d", hours / 24),
     }
 }
@@ -70,7 +72,8 @@ pub(super) fn restarts(pod: &Value, _: Timestamp) -> String {
 
 pub(super) fn pod_status(pod: &Value, _: Timestamp) -> String {
     let reason = |container: &Value| join_values(container, "state.waiting.reason state.terminated.reason");
-    let (phase, init) = (pod["status"]["phase"].text(), pod["status"]["initContainerStatuses"].items());
+    let phase = pod["status"]["phase"].text();
+    let init = pod["status"]["initContainerStatuses"].items();
     let main = pod["status"]["containerStatuses"].items().iter().map(reason).find(|it| !it.is_empty());
     let unfinished = init.iter().position(|it| !it["ready"].is_true());
     match unfinished.filter(|_| main.as_deref() == Some("PodInitializing")) {

@@ -13,12 +13,14 @@ use std::collections::BTreeSet;
 
 /// Derives the PersistentVolumeClaims of StatefulSet pods, including former pods whose volume still exists.
 pub(crate) fn stateful_set_claims(state: &State, namespace: Option<&str>, set: Option<&str>) -> Vec<Object> {
-    let (mut volumes, mut claims) = (list_volumes(state), Vec::new());
+    let mut volumes = list_volumes(state);
+    let mut claims = Vec::new();
     volumes.retain(|it| {
         !it.is_deleted() && (!it.copies.is_empty() || it.volume.as_ref().is_some_and(|it| it.generation != 0))
     });
     for workload in Workload::list(state, &["StatefulSet"], Scope { namespace, name: set }) {
-        let (set, spec) = (&workload.object, &workload.object.0["spec"]);
+        let set = &workload.object;
+        let spec = &workload.object.0["spec"];
         let in_namespace = volumes.iter().filter(|it| namespace_of(&it.name) == set.namespace());
         let mut names = BTreeSet::from_iter(in_namespace.map(|it| local_name(&it.name).to_owned()));
         for template in spec["volumeClaimTemplates"].items() {
@@ -48,7 +50,8 @@ pub(crate) fn stateful_set_claims(state: &State, namespace: Option<&str>, set: O
 }
 
 pub(super) fn fill_claim_status(state: &State, claim: &mut Object) {
-    let (name, spec) = (qualify(claim.namespace(), claim.name()), &claim.0["spec"]);
+    let name = qualify(claim.namespace(), claim.name());
+    let spec = &claim.0["spec"];
     let volume = state
         .manifests_in("")
         .find(|it| it.claim == name && is_bound(&meta::stored(state, it), &name, claim));

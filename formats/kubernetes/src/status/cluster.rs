@@ -30,7 +30,8 @@ pub(super) fn address(node: &Node) -> Option<String> {
 }
 
 pub(super) fn node(state: &State, node: &Node) -> Object {
-    let (name, machine) = (node_name(state, node), &node.description);
+    let name = node_name(state, node);
+    let machine = &node.description;
     let mut object = meta::derived_object(
         "Node",
         ("", &name),

@@ -16,7 +16,8 @@ pub(super) fn is_initialized(task: &Task) -> bool {
 /// `previous` is the attempt that the task retries.
 pub(super) fn status(task: &Task, previous: Option<&Task>, name: &str, is_final: bool) -> Option<Value> {
     let index = (0..task.spec.containers.len()).find(|index| container_name(&task.spec, *index) == name)?;
-    let (spec, status) = (&task.spec.containers[index], reported_status(task, index));
+    let spec = &task.spec.containers[index];
+    let status = reported_status(task, index);
     let start = task
         .history
         .iter()
@@ -99,7 +100,8 @@ fn reported_status(task: &Task, index: usize) -> ContainerStatus {
         ..ContainerStatus::default()
     });
     if !task.is_live() && status.state != ContainerState::Waiting {
-        (status.state, status.ready) = (ContainerState::Exited, false);
+        status.state = ContainerState::Exited;
+        status.ready = false;
     }
     status
 }

@@ -10,7 +10,8 @@ use rswarm_control::reconcile::convergence;
 use serde_json::{Value, json};
 
 pub(super) fn with_status(workload: &Workload<'_>) -> Object {
-    let (mut object, name) = (workload.object.clone(), workload.object.name());
+    let mut object = workload.object.clone();
+    let name = workload.object.name();
     if object.kind() == "Job" {
         if object.0["spec"]["selector"].is_null() {
             meta::set(&mut object, "spec.selector.matchLabels", labels::JOB_NAME, name);
@@ -18,9 +19,10 @@ pub(super) fn with_status(workload: &Workload<'_>) -> Object {
         meta::set_section(&mut object, "status", super::job::status(workload));
         return object;
     }
-    let (desired, pods) = (workload.desired_count(), workload.count(|_| true));
-    let (ready, updated) =
-        (workload.count(|it| workload.is_ready(it)), workload.count(|it| workload.is_updated(it)));
+    let desired = workload.desired_count();
+    let pods = workload.count(|_| true);
+    let ready = workload.count(|it| workload.is_ready(it));
+    let updated = workload.count(|it| workload.is_updated(it));
     let unavailable = Some(desired.saturating_sub(ready)).filter(|count| *count > 0);
     let mut status = match workload.object.kind() {
         "DaemonSet" => json!({
@@ -74,7 +76,8 @@ pub(super) fn with_status(workload: &Workload<'_>) -> Object {
 }
 
 fn deployment_conditions(workload: &Workload<'_>, ready: usize, is_complete: bool) -> Value {
-    let (state, desired) = (workload.state, workload.desired_count());
+    let state = workload.state;
+    let desired = workload.desired_count();
     let since = workload.service.map_or(workload.created_at(), |it| it.spec_since);
     let tolerance = workload.object.at("spec.strategy.rollingUpdate.maxUnavailable");
     let tolerated =

@@ -30,7 +30,8 @@ pub(super) fn kind(spec: &ServiceSpec) -> &'static str {
 
 /// The stored object from which the service or cron job with this name was translated.
 pub(super) fn manifest_of<'a>(state: &'a State, kinds: &[&str], name: &str) -> Option<&'a Manifest> {
-    let (namespace, name) = (namespace_of(name), local_name(name));
+    let namespace = namespace_of(name);
+    let name = local_name(name);
     let is_renamed = |it: &Manifest| {
         it.namespace == namespace
             && kinds.contains(&it.kind.as_str())
@@ -41,7 +42,8 @@ pub(super) fn manifest_of<'a>(state: &'a State, kinds: &[&str], name: &str) -> O
 }
 
 pub(super) fn workload(state: &State, service: &Service) -> Object {
-    let (spec, kind) = (&service.spec, kind(&service.spec));
+    let spec = &service.spec;
+    let kind = kind(&service.spec);
     let name = (namespace_of(&spec.name), local_name(&spec.name));
     let mut object = meta::derived_object(
         kind,
@@ -112,7 +114,8 @@ pub(super) fn pod_spec(spec: &TaskSpec) -> Value {
             "memory": byte_quantity(it.memory_bytes).filter(|_| it.memory_bytes > 0),
         })
     };
-    let (mut main, mut init) = (Vec::new(), Vec::new());
+    let mut main = Vec::new();
+    let mut init = Vec::new();
     for (index, container) in spec.containers.iter().enumerate() {
         let (limits, requests) = spec.container_resources(index);
         let list = if container.role == ContainerRole::Main { &mut main } else { &mut init };

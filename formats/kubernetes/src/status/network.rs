@@ -133,7 +133,8 @@ fn subsets<'a>(service: &Object, pods: &'a [Object]) -> impl Iterator<Item = (Va
 }
 
 fn is_ready(service: &Object, pod: &Object) -> bool {
-    let (spec, conditions) = (&service.0["spec"], pod.0["status"]["conditions"].items());
+    let spec = &service.0["spec"];
+    let conditions = pod.0["status"]["conditions"].items();
     spec["clusterIP"] == "None" && spec["publishNotReadyAddresses"].is_true()
         || pod.0["metadata"]["deletionTimestamp"].is_null()
             && conditions.iter().any(|it| it["type"] == "Ready" && it["status"] == "True")

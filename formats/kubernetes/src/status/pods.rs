@@ -78,7 +78,8 @@ pub(super) fn name(kind: &str, workload: &str, task: &Task) -> String {
 }
 
 fn pod(workload: &Workload<'_>, service: &Service, task: &Task) -> Object {
-    let (state, mut pod) = (workload.state, pod_stub(workload, task));
+    let state = workload.state;
+    let mut pod = pod_stub(workload, task);
     if workload.object.kind() != "Pod" {
         apply_template(&mut pod, workload, service, task);
         apply_manual_changes(&mut pod, state, task);
@@ -197,7 +198,8 @@ fn previous_attempt<'a>(state: &'a State, task: &Task) -> Option<&'a Task> {
 
 /// Fills in a pod's spec, labels, annotations and owner reference from its workload.
 fn apply_template(pod: &mut Object, workload: &Workload<'_>, service: &Service, task: &Task) {
-    let (owner, name) = (&workload.object, pod.name().to_owned());
+    let owner = &workload.object;
+    let name = pod.name().to_owned();
     let revision =
         workload.manifest.and_then(|_| workload.revisions.iter().rfind(|it| it.matches_task(task)));
     let template =
@@ -234,7 +236,8 @@ fn apply_template(pod: &mut Object, workload: &Workload<'_>, service: &Service, 
 }
 
 fn conditions(state: &State, task: &Task) -> Value {
-    let (created_at, changed_at) = (task.meta.created_at, task.status.at);
+    let created_at = task.meta.created_at;
+    let changed_at = task.status.at;
     if task.node.is_none() {
         let reason = if task.note.is_empty() { "" } else { "Unschedulable" };
         return json!([condition("PodScheduled", false, reason, &task.note, created_at)]);

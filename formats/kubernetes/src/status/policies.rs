@@ -64,7 +64,10 @@ fn autoscaler_status(state: &State, object: &Object) -> Option<(Value, u64)> {
 }
 
 fn disruption_budget_status(state: &State, object: &Object) -> (Value, u64) {
-    let (spec, mut expected, mut healthy, mut version) = (&object.0["spec"], 0_u32, 0_u32, 0);
+    let spec = &object.0["spec"];
+    let mut expected = 0_u32;
+    let mut healthy = 0_u32;
+    let mut version = 0;
     for workload in
         Workload::list(state, workload::KINDS, Scope { namespace: Some(object.namespace()), name: None })
     {
@@ -93,7 +96,8 @@ fn disruption_budget_status(state: &State, object: &Object) -> (Value, u64) {
 }
 
 fn quota_status(state: &State, object: &Object) -> Value {
-    let (hard, demand) = (&object.0["spec"]["hard"], namespaces::demand(state, object.namespace()));
+    let hard = &object.0["spec"]["hard"];
+    let demand = namespaces::demand(state, object.namespace());
     let inventory = Inventory::new(state, state.manifests_in(object.namespace()).map(|it| &**it));
     let used = |key: &str| match (QuotaMetric::of(key), native_resource(key)) {
         (Some(measure), _) => Some(measure.format(inventory.usage(measure))),

@@ -41,7 +41,8 @@ pub(super) struct Revision<'a> {
 
 impl<'a> Workload<'a> {
     pub(super) fn list(state: &'a State, kinds: &[&str], scope: Scope<'_>) -> Vec<Self> {
-        let (mut workloads, mut translated) = (Vec::new(), BTreeSet::new());
+        let mut workloads = Vec::new();
+        let mut translated = BTreeSet::new();
         let list_scope = Scope { name: None, ..scope };
         for manifest in list_scope.manifests(state).filter(|it| KINDS.contains(&it.kind.as_str())) {
             let service = translated_service(state, manifest);
@@ -77,7 +78,9 @@ impl<'a> Workload<'a> {
         let mut revisions = Vec::new();
         for stored in manifest.into_iter().flat_map(|it| &it.revisions) {
             let template: Value = serde_json::from_str(&stored.json).unwrap_or_default();
-            let (number, created_at, hash) = (stored.number, stored.created_at, stored.hash.clone());
+            let number = stored.number;
+            let created_at = stored.created_at;
+            let hash = stored.hash.clone();
             revisions.push(Revision {
                 number,
                 hash,
@@ -93,7 +96,8 @@ impl<'a> Workload<'a> {
             if revisions.is_empty() {
                 let hash = template_hash_of(&service.desired_spec().task).unwrap_or_default().to_owned();
                 let template = object.pod_template().map(|it| it.value.clone()).unwrap_or_default();
-                let (number, created_at) = (service.spec_version, service.meta.created_at);
+                let number = service.spec_version;
+                let created_at = service.meta.created_at;
                 revisions.push(Revision { number, hash, template, change_cause: "", created_at });
             }
         }

@@ -68,7 +68,8 @@ pub(super) fn translate(context: &Context<'_>, workload: &mut Workload<'_>, diag
     }
     let (priority, preempts) = priority(context, &pod, diagnostics);
     let scheduling = workload.service.spec.scheduling.get_or_insert_default();
-    (scheduling.priority, scheduling.preempts) = (priority, preempts);
+    scheduling.priority = priority;
+    scheduling.preempts = preempts;
 }
 
 fn skew_limit(
@@ -77,7 +78,8 @@ fn skew_limit(
     spread: &Field<'_>,
     diagnostics: &mut Diagnostics,
 ) -> Option<SkewLimit> {
-    let (selector, workload) = (spread.at("labelSelector"), template.object);
+    let selector = spread.at("labelSelector");
+    let workload = template.object;
     let selects = |it: &Field<'_>| !selector.is_null() && matches_template(&selector, it);
     if workload.kind() == "DaemonSet" {
         diagnostics.warn(spread, "has no effect: a DaemonSet has one pod on each eligible node");
@@ -198,7 +200,8 @@ fn pod_affinity(
     let mut affinities = Vec::new();
     for (term, weight) in required.chain(preferred) {
         if term["namespaces"].items().iter().any(|name| name != context.namespace) {
-            let (field, reason) = (term.at("namespaces"), "affinities apply only within a namespace");
+            let field = term.at("namespaces");
+            let reason = "affinities apply only within a namespace";
             if weight.is_none() {
                 diagnostics.error(&field, reason)
             } else {

@@ -12,7 +12,9 @@ fn workload(kind: &str, spec: &str, pod: &str) -> String {
 }
 
 fn check(yaml: &str, assertions: impl FnOnce(&Workload<'_>, &str)) {
-    let (objects, state, mut diagnostics) = (objects(yaml), State::default(), Diagnostics::default());
+    let objects = objects(yaml);
+    let state = State::default();
+    let mut diagnostics = Diagnostics::default();
     let translation = translate(&Context::new("default", &state, &objects), &mut diagnostics);
     assertions(&translation.workloads[0], &diagnostics.to_string());
 }
@@ -39,7 +41,8 @@ fn a_cron_job_keeps_its_schedule_and_retries_six_times() {
     let yaml = "{apiVersion: batch/v1, kind: CronJob, metadata: {name: a}, spec: {schedule: '@daily', timeZone: Europe/Berlin, \
         concurrencyPolicy: Forbid, jobTemplate: {spec: {template: {spec: {restartPolicy: Never, containers: [{name: a, image: a}]}}}}}}";
     check(yaml, |it, _| {
-        let (cron, spec) = (it.cron.as_ref().unwrap(), &it.service.spec);
+        let cron = it.cron.as_ref().unwrap();
+        let spec = &it.service.spec;
         assert_eq!((cron.overlap, cron.schedule.timezone.as_str()), (Overlap::Skip, "Europe/Berlin"));
         assert_eq!(
             spec.mode,

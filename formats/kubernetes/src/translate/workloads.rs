@@ -54,7 +54,8 @@ const RESTART_DELAY: Duration = Duration::from_secs(1);
 
 /// Starts translating a workload by setting its service's mode. Returns `None` if the object is not a workload.
 pub(super) fn begin(object: &Object) -> Option<Workload<'_>> {
-    let (template, spec) = (object.pod_template()?, object.at("spec"));
+    let template = object.pod_template()?;
+    let spec = object.at("spec");
     let replicas = spec["replicas"].integer();
     let mut service =
         ServiceSpec::new(service_name(object.name()), replicas.unwrap_or(1), ContainerSpec::new(""));
@@ -198,7 +199,8 @@ fn update_config(spec: &Field<'_>, service: &ServiceSpec) -> UpdateConfig {
 
 fn cron_spec(spec: &Field<'_>, diagnostics: &mut Diagnostics) -> CronSpec {
     let mut limit = |name: &str| {
-        let (count, max) = (spec[name].integer().unwrap_or(0_u32), CronJob::HISTORY_MAX as u32);
+        let count = spec[name].integer().unwrap_or(0_u32);
+        let max = CronJob::HISTORY_MAX as u32;
         if count > max {
             diagnostics.warn(&spec.at(name), format!("at most {max} runs are kept"));
         }

@@ -59,8 +59,10 @@ pub(super) fn check_workload(template: &Field<'_>, diagnostics: &mut Diagnostics
     if template.at("spec.containers").items().is_empty() {
         return diagnostics.error(&template.at("spec.containers"), "at least one container is required");
     }
-    let (kind, policy) = (template.object.kind(), template.at("spec.restartPolicy"));
-    let (selector, labels) = (template.object.at("spec.selector"), template.at("metadata.labels"));
+    let kind = template.object.kind();
+    let policy = template.at("spec.restartPolicy");
+    let selector = template.object.at("spec.selector");
+    let labels = template.at("metadata.labels");
     let matches = if kind == "ReplicationController" { selector::contains_all } else { selector::matches };
     match kind {
         "Job" | "CronJob" if *policy == "Always" => {

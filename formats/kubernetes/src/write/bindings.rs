@@ -90,8 +90,8 @@ impl Planner<'_> {
         if *policy != "Retain" {
             self.plan.diagnostics.warn(&policy, "the files of a PersistentVolume are always retained");
         }
-        let (holder, old) =
-            (self.bound_claim_name(volume), self.stored(&volume.key()).map(|it| stored::parse(it)));
+        let holder = self.bound_claim_name(volume);
+        let old = self.stored(&volume.key()).map(|it| stored::parse(it));
         let key = ObjectKey {
             namespace: namespace_of(holder).into(),
             kind: CLAIM.into(),

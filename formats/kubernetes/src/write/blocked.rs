@@ -17,10 +17,12 @@ impl<'a> Planner<'a> {
     pub(super) fn deployed_objects(&self, namespace: &str, objects: &[Object]) -> Vec<Object> {
         let restore = |object: &Object| {
             let key = object.key();
-            let (spec, revisions) = (self.blocked_spec(&key)?, &self.manifests[&key].revisions);
+            let spec = self.blocked_spec(&key)?;
+            let revisions = &self.manifests[&key].revisions;
             let hash = spec.task.containers.first()?.labels.get(TEMPLATE_HASH_LABEL)?;
             revisions.last().filter(|it| it.hash != *hash && key.kind != "Pod")?;
-            let (path, mut object) = (object.pod_template()?.path, object.clone());
+            let path = object.pod_template()?.path;
+            let mut object = object.clone();
             let template = path.split('.').fold(&mut object.0, object_mut);
             match revisions.iter().find(|it| it.hash == *hash) {
                 Some(revision) => *template = revision.json.parse().ok()?,
@@ -68,6 +70,7 @@ pub(super) fn keep_template(spec: &mut ServiceSpec, deployed: &ServiceSpec) {
     Arc::make_mut(&mut spec.task).networks.clear();
     if let Some(old) = deployed.scheduling {
         let new = spec.scheduling.get_or_insert_default();
-        (new.priority, new.preempts) = (old.priority, old.preempts);
+        new.priority = old.priority;
+        new.preempts = old.preempts;
     }
 }

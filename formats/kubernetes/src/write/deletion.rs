@@ -55,7 +55,8 @@ pub(super) fn find_storage_consumer(state: &State, key: &ObjectKey) -> Option<St
 impl Planner<'_> {
     /// Deletes an object, or marks it for deletion if it cannot be removed yet.
     pub(super) fn request_deletion(&mut self, key: &ObjectKey) -> Result<(), Rejection> {
-        let (state, write) = (self.state, self.write);
+        let state = self.state;
+        let write = self.write;
         if write.deletes_volumes && [CLAIM, "Namespace"].contains(&key.kind.as_str()) {
             let derived = Resource::for_kind(&key.kind)
                 .and_then(|it| status::get(state, it, &key.namespace, &key.name));
@@ -169,7 +170,8 @@ impl Planner<'_> {
     /// Starts or advances the deletion of a namespace. It stays Terminating until its tasks have stopped and the nodes
     /// have erased its volumes.
     fn delete_namespace(&mut self, key: &ObjectKey) -> Result<(), Rejection> {
-        let (state, name) = (self.state, &key.name);
+        let state = self.state;
+        let name = &key.name;
         self.mark_deleted(key);
         if !self.write.is_follow_up {
             self.check_no_native_objects(key)?;
@@ -190,7 +192,9 @@ impl Planner<'_> {
     }
 
     fn check_no_native_objects(&self, namespace: &ObjectKey) -> Result<(), Rejection> {
-        let (state, name, deletions) = (self.state, &namespace.name, vec![(namespace.clone(), None)]);
+        let state = self.state;
+        let name = &namespace.name;
+        let deletions = vec![(namespace.clone(), None)];
         let write = Write { is_follow_up: true, deletes_volumes: true, deletions, ..Write::default() };
         let mut steps = super::plan(state, self.caller, &write, self.now, self.wall)?.steps;
         // Ignore failing steps in this dry run, so that the error names the service that uses a volume rather than the
@@ -207,7 +211,8 @@ impl Planner<'_> {
 
     /// Rejects deleting a namespace that still has claims with data, because its volumes would be erased with it.
     fn check_no_claims_with_data(&mut self, namespace: &ObjectKey) -> Result<(), Rejection> {
-        let (state, name) = (self.state, &namespace.name);
+        let state = self.state;
+        let name = &namespace.name;
         let mut volumes = list_volumes(state);
         volumes.retain(|it| namespace_of(&it.name) == name && !it.is_external());
         let current = BTreeSet::from_iter(volumes.iter().filter(|it| !it.is_deleted()).map(|it| &it.name));

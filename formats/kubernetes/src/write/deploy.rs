@@ -153,7 +153,9 @@ impl Planner<'_> {
     ) {
         let object = workload.object;
         let template = workload.template.clone();
-        let (key, name, state) = (object.key(), workload.service.spec.name.clone(), self.state);
+        let key = object.key();
+        let name = workload.service.spec.name.clone();
+        let state = self.state;
         let manifest = self.manifests[&key].clone();
         let is_submitted = self.submitted.contains(&key);
         let baseline = self.baseline.manifest(&key.namespace, &key.kind, &key.name);
@@ -170,7 +172,8 @@ impl Planner<'_> {
         };
         let is_declared =
             (manifest.blocked.is_empty() || blocked_spec.is_some()) && (is_submitted || is_affected);
-        let (suspends, job) = (object.at("spec.suspend").is_true(), state.cron_job(&name));
+        let suspends = object.at("spec.suspend").is_true();
+        let job = state.cron_job(&name);
         let is_changed = is_submitted || baseline.is_none_or(|it| it.json != manifest.json);
         let is_switched = |job: &Arc<CronJob>| {
             is_changed && job.suspended != suspends && (suspends || !self.keeps_manual_suspension(&manifest))
@@ -209,7 +212,8 @@ impl Planner<'_> {
             |job: &Service| is_new_template && (self.write.updates_jobs() || has_work(state, job));
         if let Some(current) = current.filter(|current| current.spec.mode.is_job() && !may_rerun(current)) {
             // Keep the job's deployed task spec, because changing it would rerun the job.
-            (service.spec.task, pulls) = (current.desired_spec().as_submitted().task.clone(), false);
+            service.spec.task = current.desired_spec().as_submitted().task.clone();
+            pulls = false;
             Arc::make_mut(&mut service.spec.task).networks.clear();
         } else if let Some(current) = current.filter(|it| !it.spec.mode.is_job()) {
             let requested = object.at("spec.replicas").integer::<u32>().filter(|_| is_submitted);
@@ -292,7 +296,8 @@ impl Planner<'_> {
         if is_deferred && !declared.any(|service| content.is_mounted_by(&service.spec)) {
             return Ok(());
         }
-        let (labels, payload) = (content.labels.clone(), self.payload(&content.bytes)?);
+        let labels = content.labels.clone();
+        let payload = self.payload(&content.bytes)?;
         sets.entry((owner, false)).or_default().contents.push(ContentSpec {
             kind,
             name,

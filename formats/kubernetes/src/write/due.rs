@@ -94,7 +94,8 @@ fn is_forgotten(state: &State, manifest: &Manifest) -> bool {
 }
 
 fn deletion_follow_up(state: &State, manifest: &Manifest, now: Timestamp) -> Option<FollowUp> {
-    let (since, key) = (manifest.deleted_at?, key_of(manifest));
+    let since = manifest.deleted_at?;
+    let key = key_of(manifest);
     if state.holds_work_from(rswarm_control::model::Activity::Deletions, since) {
         return None;
     }

@@ -25,7 +25,8 @@ const KEYS_MAX: usize = 1_000;
 impl Planner<'_> {
     /// Applies the write to the manifests, and returns the objects that translating `namespaces` needs.
     pub(super) fn merge(&mut self, namespaces: &BTreeSet<String>) -> Result<Vec<Object>, Rejection> {
-        let (state, write) = (self.state, self.write);
+        let state = self.state;
+        let write = self.write;
         self.manifests = state.manifests().map(|it| (key_of(it), it.clone())).collect();
         let mut objects = Vec::new();
         self.forget_deleted_pods(namespaces);
@@ -121,7 +122,8 @@ impl Planner<'_> {
 
     /// Validates a submitted object and updates its manifest. Returns the prepared object, or `None` if it has errors.
     fn put(&mut self, mut object: Object) -> Result<Option<Object>, Rejection> {
-        let (key, write) = (object.key(), self.write);
+        let key = object.key();
+        let write = self.write;
         let before = self.stored(&key);
         let old = before.map(|it| stored::with_values(self.state, it));
         if key.kind == "Secret" {
@@ -161,7 +163,8 @@ impl Planner<'_> {
             self.allocate_node_ports(&mut object, old.as_ref(), &mut diagnostics);
         }
         let mut bare = object.clone();
-        let (values, json) = (stored::take_values(&mut bare), bare.0.to_string());
+        let values = stored::take_values(&mut bare);
+        let json = bare.0.to_string();
         check_size(&object, &json, &values, &mut diagnostics);
         let is_valid = !diagnostics.has_errors();
         self.plan.diagnostics.0.append(&mut diagnostics.0);
@@ -182,7 +185,8 @@ impl Planner<'_> {
             ..Manifest::default()
         };
         let mut manifest = before.map_or(new, |it| Manifest::clone(it));
-        (manifest.json, manifest.masked_json) = (json, stored::masked_json(&bare.0));
+        manifest.json = json;
+        manifest.masked_json = stored::masked_json(&bare.0);
         manifest.deleted_at = None;
         manifest.is_reverted = false;
         manifest.grants_roles = !granted_roles(&object).is_empty();
@@ -219,7 +223,8 @@ impl Planner<'_> {
     }
 
     fn check_submission(&mut self, object: &Object, owner: Option<&String>, diagnostics: &mut Diagnostics) {
-        let (key, root) = (object.key(), object.root());
+        let key = object.key();
+        let root = object.root();
         let before = self.stored(&key);
         if let Some(other) =
             before.map(|it| &it.owner).filter(|it| owner.is_some_and(|new_owner| new_owner != *it))

@@ -33,8 +33,8 @@ impl Planner<'_> {
                 }
                 continue;
             }
-            let (context, mut diagnostics) =
-                (Context::new(name, self.state, objects), Diagnostics::default());
+            let context = Context::new(name, self.state, objects);
+            let mut diagnostics = Diagnostics::default();
             let settings = Settings::new(&context, &mut diagnostics);
             let mut translation = translate(&context, &mut diagnostics);
             if self.write.stack_change.is_some() {

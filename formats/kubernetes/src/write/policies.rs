@@ -41,7 +41,8 @@ impl Planner<'_> {
     }
 
     pub(super) fn check_quotas(&self, context: &Context<'_>) -> Result<(), Rejection> {
-        let (quotas, namespace) = (context.objects_of_kind("ResourceQuota"), context.namespace);
+        let quotas = context.objects_of_kind("ResourceQuota");
+        let namespace = context.namespace;
         if quotas.is_empty() || self.submitted.iter().all(|it| it.namespace != namespace) {
             return Ok(());
         }
@@ -51,7 +52,8 @@ impl Planner<'_> {
         for quota in quotas {
             for (key, limit) in quota.at("spec.hard").map() {
                 let Some(measure) = QuotaMetric::of(key) else { continue };
-                let (used, requested) = (before.usage(measure), after.usage(measure));
+                let used = before.usage(measure);
+                let requested = after.usage(measure);
                 if requested > used && units(&limit).is_some_and(|limit| requested > limit) {
                     return Err(Rejection::FailedPrecondition(format!(
                         "exceeded quota: {}, requested: {key}={}, used: {key}={}, limited: {key}={}",
@@ -72,7 +74,8 @@ impl Planner<'_> {
     fn violation_severity(&self, workload: &Object) -> Severity {
         let key = workload.key();
         let hash = |it: &Manifest| it.revisions.last().map(|it| it.hash.clone());
-        let (old, new_hash) = (self.stored(&key), self.manifests.get(&key).and_then(|it| hash(it)));
+        let old = self.stored(&key);
+        let new_hash = self.manifests.get(&key).and_then(|it| hash(it));
         let deployed = self.deployed_spec(&key);
         let adds_replicas = || {
             let count = workload.at("spec.replicas").integer::<u32>();

@@ -95,8 +95,8 @@ impl Kubeconfig {
     async fn create_token(&self, cx: &mut Context, client: &mut Client) -> Result<(String, Value)> {
         let grant =
             Grant::new(self.role.unwrap_or(AccessRole::Admin), cx.namespace().unwrap_or(ALL_NAMESPACES));
-        let (name, lifetime_ms) =
-            (format!("kubeconfig-{:x}", now_ms()), Some(self.expires.unwrap_or(TOKEN_LIFETIME_MS)));
+        let name = format!("kubeconfig-{:x}", now_ms());
+        let lifetime_ms = Some(self.expires.unwrap_or(TOKEN_LIFETIME_MS));
         let request =
             pb::CreateTokenRequest { name: name.clone(), grant: Some((&grant).into()), lifetime_ms };
         let issued =

@@ -71,7 +71,8 @@ impl Login {
         let docker = docker::write_login(&name, &self.address, &credentials);
 
         let caller = who_am_i(&credentials, &self.address).await?;
-        let (user, roles) = (caller.identity.unwrap_or_default().name, describe_grants(&caller.grants)?);
+        let user = caller.identity.unwrap_or_default().name;
+        let roles = describe_grants(&caller.grants)?;
         writeln!(cx.out, "Logged in as {user}. Roles: {roles}.\nThe current context is now {name}.")?;
         match (docker, credentials.secret) {
             (Err(error), _) => {

@@ -110,7 +110,8 @@ fn subject(binding: &pb::RoleBinding) -> (&'static str, &str) {
 }
 
 async fn list_grants(cx: &mut Context, options: &ListOptions) -> Result<()> {
-    let (filters, mut rows) = (&options.filters, Vec::new());
+    let filters = &options.filters;
+    let mut rows = Vec::new();
     filter::validate_keys(filters, &["name", "role"])?;
     filter::validate_values(
         filters,

@@ -137,7 +137,8 @@ impl Show {
 }
 
 fn render(response: pb::AccessSettingsResponse) -> String {
-    let (settings, mut text) = (response.settings.unwrap_or_default(), String::new());
+    let settings = response.settings.unwrap_or_default();
+    let mut text = String::new();
     for pb::ListenerStatus { hostname, address, error, is_overridden } in &response.listeners {
         let state = [error, address].into_iter().find(|it| !it.is_empty()).map_or("off", String::as_str);
         let source = if *is_overridden { " (from its rswarm.toml)" } else { "" };

@@ -151,7 +151,8 @@ fn state(user: &pb::UserInfo) -> &'static str {
 }
 
 fn render_list(users: &[pb::UserInfo], options: &ListOptions) -> Result<String> {
-    let (filters, mut rows) = (&options.filters, Vec::new());
+    let filters = &options.filters;
+    let mut rows = Vec::new();
     filter::validate_keys(filters, &["name", "state"])?;
     filter::validate_values(filters, "state", &["active", "disabled", "invited"])?;
     for user in users {

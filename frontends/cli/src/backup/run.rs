@@ -74,7 +74,8 @@ async fn start(cx: &mut Context, client: &mut Client, volume: &str) -> Result<u6
 
 /// Shows the progress of a run until it has a result, and reconnects after a leader change.
 async fn watch(cx: &mut Context, client: &mut Client, volume: &str, run: u64) -> Result<BackupResult> {
-    let (mut display, mut retries) = (cx.new_progress(), RetryTimer::default());
+    let mut display = cx.new_progress();
+    let mut retries = RetryTimer::default();
     loop {
         let status =
             match client.backups.watch_backup(pb::WatchBackupRequest { volume: volume.into(), run }).await {

@@ -62,7 +62,8 @@ pub fn format_stored(stored: &StoredSnapshot) -> String {
 
 /// The settings and the state of a policy, with defaults filled in.
 pub fn describe(policy: &BackupPolicy, now_ms: u64) -> String {
-    let (spec, mut text) = (&policy.spec, String::new());
+    let spec = &policy.spec;
+    let mut text = String::new();
     let mut line = |name: &str, value: &str| {
         if !value.is_empty() {
             text += &format!("{name}:\t{}\n", value.replace('\n', "\n\t"));

@@ -202,7 +202,8 @@ impl Build {
         let args = self.build_arg.iter().filter_map(|(name, value)| {
             Some((name.clone(), value.clone().or_else(|| Some(environment(name)?.to_string_lossy().into()))?))
         });
-        let (mut no_cache, mut stages) = (false, Vec::from_iter(&self.no_cache_filter));
+        let mut no_cache = false;
+        let mut stages = Vec::from_iter(&self.no_cache_filter);
         for value in &self.no_cache {
             match value.to_lowercase().as_str() {
                 "true" | "1" => no_cache = true,

@@ -22,7 +22,8 @@ impl Shell {
     }
 
     pub fn start(sender: Sender<pb::BuildInput>, has_terminal: bool) -> io::Result<Self> {
-        let (raw_mode, mut tasks) = (has_terminal.then(RawModeGuard::enable).flatten(), JoinSet::new());
+        let raw_mode = has_terminal.then(RawModeGuard::enable).flatten();
+        let mut tasks = JoinSet::new();
         if has_terminal {
             tasks.spawn(forward_resizes(sender.clone()));
         }

@@ -87,7 +87,9 @@ fn split_option(args: &mut Vec<OsString>) -> String {
 /// The value name of the argument being completed: `SERVICE`, `TASK|SERVICE|NODE`.
 fn expected_value_name(root: &Command, args: &[OsString]) -> Option<String> {
     let (last, before) = args.get(1..)?.split_last()?;
-    let (mut command, mut position, mut option) = (root, 0, None);
+    let mut command = root;
+    let mut position = 0;
+    let mut option = None;
     // Bash treats `=`, `:` and whatever follows them as separate words.
     let mut is_continuation = false;
     for word in before.iter().map(|word| word.to_string_lossy()) {

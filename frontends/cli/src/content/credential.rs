@@ -28,7 +28,8 @@ pub async fn store(client: &mut Client, registry: &str, username: &str, password
 pub async fn remove(client: &mut Client, registry: &str) -> Result<bool> {
     let known = list_registries(client).await?.iter().any(|known| known == registry);
     if known {
-        let (kind, content) = (pb::ContentKind::from(KIND).into(), registry.to_owned());
+        let kind = pb::ContentKind::from(KIND).into();
+        let content = registry.to_owned();
         let request = pb::RemoveContentRequest { kind, content };
         client.control.remove_content(request).await.into_message()?;
     }

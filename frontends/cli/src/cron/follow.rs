@@ -136,7 +136,8 @@ impl LogReader<'_> {
                 // Replace `--tail` with the timestamp of the first printed line, so that a reconnect starts there
                 // however many lines follow.
                 if self.request.tail >= 0 {
-                    (self.request.tail, self.request.since_ms) = (-1, line.at_ns / 1_000_000);
+                    self.request.tail = -1;
+                    self.request.since_ms = line.at_ns / 1_000_000;
                 }
             }
             self.printer.push(cx, line)?;

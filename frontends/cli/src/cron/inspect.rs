@@ -27,7 +27,8 @@ pub struct Inspect {
 
 impl Inspect {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
-        let (mut client, mut jobs) = (cx.client().await?, Vec::new());
+        let mut client = cx.client().await?;
+        let mut jobs = Vec::new();
         for name in &self.names {
             jobs.push(client.cron_job(name).await?);
         }
@@ -68,7 +69,8 @@ fn format_pretty(cron: &CronJob, is_held: bool, networks: &BTreeMap<String, Stri
     for run in &cron.history {
         let elapsed =
             run.finished_at.zip(run.started_at).map(|(end, start)| format_duration(end.since(start)));
-        let (at, elapsed) = (format_scheduled(&spec.schedule, run.scheduled_at), elapsed.unwrap_or_default());
+        let at = format_scheduled(&spec.schedule, run.scheduled_at);
+        let elapsed = elapsed.unwrap_or_default();
         let manual = if run.manual { " (manual)" } else { "" };
         writeln!(rows, "{at}\t{}{manual}\t{}\t{elapsed}\t{}", run.name, run.state, run.message)?;
     }

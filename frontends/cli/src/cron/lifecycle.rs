@@ -53,7 +53,8 @@ impl Rm {
 }
 
 async fn set_suspended(cx: &mut Context, names: &[String], suspended: bool) -> Result<()> {
-    let (mut client, verb) = (cx.client().await?, if suspended { "suspend" } else { "resume" });
+    let mut client = cx.client().await?;
+    let verb = if suspended { "suspend" } else { "resume" };
     cx.run_for_each(names, async |cx, name| {
         let request = pb::SuspendCronJobRequest { name: name.clone(), suspended };
         let changed = client.cron.suspend_cron_job(request).await.into_message();

@@ -21,7 +21,8 @@ pub struct Run {
 
 impl Run {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
-        let (mut client, name) = (cx.client().await?, &self.name);
+        let mut client = cx.client().await?;
+        let name = &self.name;
         let started = client.cron.run_cron_job(pb::CronJobRequest { name: name.clone() }).await;
         let run: CronRun =
             decode_one(started.into_message().with_context(|| format!("cannot run `{name}`"))?)?;

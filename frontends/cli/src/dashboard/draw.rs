@@ -24,7 +24,8 @@ pub(super) fn draw(
     now_ms: u64,
     colors: bool,
 ) {
-    let (width, height) = (usize::from(frame.area().width), usize::from(frame.area().height));
+    let width = usize::from(frame.area().width);
+    let height = usize::from(frame.area().height);
     let available = height.saturating_sub(FRAME_LINES);
     let line = |text: &str, style| Line::styled(escape(text), style);
     let color = |status| match status {

@@ -26,9 +26,11 @@ pub(super) async fn watch_snapshots(
     sender: watch::Sender<Snapshot>,
 ) {
     let events = Arc::new(EventFeed::default());
-    let (followed, reader) = (events.clone(), client.clone());
+    let followed = events.clone();
+    let reader = client.clone();
     tokio::spawn(async move { followed.watch_cluster(reader).await });
-    let (mut snapshot, mut cache) = (Snapshot::default(), TaskCache::default());
+    let mut snapshot = Snapshot::default();
+    let mut cache = TaskCache::default();
     loop {
         let started_at = Instant::now();
         snapshot.refresh(&mut client, &ages, &events, &mut cache).await;
@@ -67,7 +69,8 @@ impl TextFetcher {
 
     /// Fetches the explanation of an object's state.
     pub(super) fn explain(&mut self, kind: &str, id: String) {
-        let (mut client, request) = (self.client.clone(), pb::WhyRequest { of: id, r#type: kind.to_owned() });
+        let mut client = self.client.clone();
+        let request = pb::WhyRequest { of: id, r#type: kind.to_owned() };
         self.start(|lines| async move {
             let text = match client.diagnostics.why(request).await {
                 Ok(response) => why::render(response.get_ref(), now_ms(), true).unwrap_or_default(),
@@ -79,7 +82,9 @@ impl TextFetcher {
 
     /// Follows the output of a service or a task.
     pub(super) fn follow(&mut self, id: String) {
-        let (mut client, follow, tail) = (self.client.clone(), true, LOG_TAIL_LINES);
+        let mut client = self.client.clone();
+        let follow = true;
+        let tail = LOG_TAIL_LINES;
         let request =
             pb::LogsRequest { of: id, follow, tail, stdout: true, stderr: true, ..Default::default() };
         self.start(|lines| async move {

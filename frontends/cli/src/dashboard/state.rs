@@ -166,7 +166,9 @@ impl State {
     }
 
     fn show(&mut self, list: List, scope: Option<(String, String)>) {
-        (self.list, self.scope, self.selected) = (list, scope, (0, String::new()));
+        self.list = list;
+        self.scope = scope;
+        self.selected = (0, String::new());
         self.filter.clear();
     }
 

@@ -92,7 +92,8 @@ fn sample_snapshot() -> Snapshot {
 
 /// The dashboard after these keys, on a small screen.
 fn render_after_keys(state: &mut State, keys: &[KeyCode]) -> (String, Action) {
-    let (snapshot, size) = (sample_snapshot(), (70, 8));
+    let snapshot = sample_snapshot();
+    let size = (70, 8);
     let mut action = Action::None;
     for key in keys {
         let rows = state.rows(&snapshot, NOW);

@@ -104,7 +104,9 @@ impl TextView {
 
 /// Wraps a line at `width` columns.
 fn wrap_line(line: &str, width: usize) -> Vec<String> {
-    let (mut rows, mut row, mut used) = (Vec::new(), String::new(), 0);
+    let mut rows = Vec::new();
+    let mut row = String::new();
+    let mut used = 0;
     for next in line.chars() {
         let columns = next.width().unwrap_or(0);
         if used + columns > width && used > 0 {
@@ -120,7 +122,8 @@ fn wrap_line(line: &str, width: usize) -> Vec<String> {
 
 /// Strips the colors and other terminal controls that logs often contain, and escapes whatever else is unsafe.
 fn sanitize_line(line: &str) -> String {
-    let (mut text, mut chars) = (String::new(), line.chars());
+    let mut text = String::new();
+    let mut chars = line.chars();
     while let Some(next) = chars.next() {
         match next {
             // CSI (`[`) has parameters and one final letter; OSC (`]`) has a string that ends with BEL or `ESC \`.

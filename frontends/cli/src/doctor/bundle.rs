@@ -70,8 +70,8 @@ pub(super) async fn write(
         .extend(INCLUDED_FILES.map(|path| (path.trim_start_matches('/'), read_file_tail(Path::new(path)))));
     entries.push(("daemon.log", read_file_tail(&Path::new(&report.state_dir).join("daemon.log"))));
 
-    let (mut archive, masks) =
-        (tar::Builder::new(GzEncoder::new(file, Compression::default())), SecretRedactor::new()?);
+    let mut archive = tar::Builder::new(GzEncoder::new(file, Compression::default()));
+    let masks = SecretRedactor::new()?;
     for (name, text) in entries {
         let text = masks.apply(text);
         let mut header = tar::Header::new_gnu();

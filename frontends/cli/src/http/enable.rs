@@ -184,7 +184,8 @@ impl Disable {
             .await?
             .http
             .map(|http| pb::HttpSettings { internal_ca: 0, ..http });
-        let (http_labels, acme) = (Some(false), Some(pb::Acme::default()));
+        let http_labels = Some(false);
+        let acme = Some(pb::Acme::default());
         let request = pb::UpdateClusterRequest { http_labels, acme, http, ..Default::default() };
         let preview = ls::fetch_routes(
             &mut client,

@@ -139,7 +139,8 @@ mod tests {
 
     #[test]
     fn traefiks_file_is_read() {
-        let (chain, key) = (STANDARD.encode("chain\n"), STANDARD.encode("key\n"));
+        let chain = STANDARD.encode("chain\n");
+        let key = STANDARD.encode("key\n");
         let text = format!(
             r#"{{
                 "idle": {{ "Account": null, "Certificates": null }},

@@ -49,7 +49,8 @@ fn port_conflict_warnings(services: &[Service]) -> Vec<String> {
     for service in services {
         let ports = service.endpoint.ports.iter().filter(|port| port.protocol == Protocol::Tcp);
         for port in ports.filter(|port| GATEWAY_PORTS.contains(&port.published)) {
-            let (name, port) = (&service.spec.name, port.published);
+            let name = &service.spec.name;
+            let port = port.published;
             warnings
                 .push(format!("service {name} publishes port {port}, so no routes are served on that port"));
         }

@@ -31,7 +31,8 @@ impl Renew {
         let host = self.host.unwrap_or_default().trim_end_matches('.').to_ascii_lowercase();
         let started =
             client.control.renew_certificates(pb::RenewCertificatesRequest { host }).await.into_message()?;
-        let (mut waiting, mut failures) = (started.hosts, started.refusals);
+        let mut waiting = started.hosts;
+        let mut failures = started.refusals;
         if waiting.is_empty() && failures.is_empty() {
             writeln!(
                 cx.out,

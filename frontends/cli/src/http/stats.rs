@@ -81,7 +81,8 @@ async fn fetch_totals(client: &mut Client) -> Result<(TotalsByRevision, Vec<Stri
         .await
         .into_message()?
         .nodes;
-    let (mut sums, mut warnings) = (TotalsByRevision::new(), Vec::new());
+    let mut sums = TotalsByRevision::new();
+    let mut warnings = Vec::new();
     for pb::NodeUsage { node, problem, r#use } in nodes {
         match r#use.and_then(|usage| usage.http) {
             Some(http) => add_node_counts(&mut sums, http),
@@ -194,7 +195,8 @@ mod tests {
         let format = "{{.Service}} {{.Revision}} {{.Requests}} {{.ErrorRate}} {{.Median}} {{.P99}}";
         let options = ListOptions { format: Some(format.into()), ..ListOptions::default() };
         let mut service = samples::sample_service("web");
-        (service.revision, service.spec_version) = (12, 7);
+        service.revision = 12;
+        service.spec_version = 7;
         render(sums, &[service], &options).expect("it renders")
     }
 
@@ -212,7 +214,8 @@ mod tests {
 
     #[test]
     fn requests_before_the_first_sample_are_excluded() {
-        let (mut before, mut sums) = (TotalsByRevision::new(), TotalsByRevision::new());
+        let mut before = TotalsByRevision::new();
+        let mut sums = TotalsByRevision::new();
         add_node_counts(&mut before, counts(1, [0, 10, 0, 0, 0], [10, 0, 0]));
         add_node_counts(&mut before, counts(2, [0, 10, 0, 0, 5], [15, 0, 0]));
         add_node_counts(&mut sums, counts(1, [0, 10, 0, 0, 0], [10, 0, 0]));

@@ -41,10 +41,8 @@ impl Update {
         }
         let mut client = cx.client().await?;
         let cluster = super::fetch_cluster(&mut client).await?;
-        let (gateways, http) = (
-            self.apply_to(cluster.gateways.unwrap_or_default())?,
-            self.updated_route_settings(cluster.http)?,
-        );
+        let gateways = self.apply_to(cluster.gateways.unwrap_or_default())?;
+        let http = self.updated_route_settings(cluster.http)?;
         let trusted = match &gateways.trusted[..] {
             [] => "none".to_owned(),
             trusted => trusted.join(", "),
@@ -58,7 +56,8 @@ impl Update {
             let timeout = |ns: Option<u64>| {
                 ns.map_or("default".to_owned(), |ns| format_duration(Duration::from_nanos(ns)))
             };
-            let (response, idle) = (timeout(http.response_timeout_ns), timeout(http.idle_timeout_ns));
+            let response = timeout(http.response_timeout_ns);
+            let idle = timeout(http.idle_timeout_ns);
             let redirect = if http.redirect_https { "on" } else { "off" };
             writeln!(
                 cx.out,

@@ -63,7 +63,8 @@ impl Why {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let Url { is_tls, host, path, query } = self.url;
         let client_ip = self.client_ip.map(|ip| ip.to_string()).unwrap_or_default();
-        let (method, headers) = (self.method.to_ascii_uppercase(), self.header);
+        let method = self.method.to_ascii_uppercase();
+        let headers = self.header;
         let probe = Probe {
             is_tls: is_tls.unwrap_or(true),
             host: host.clone(),

@@ -69,7 +69,8 @@ pub async fn push(cx: &mut Context, name: &str, quiet: bool) -> Result<()> {
 pub async fn upload(cx: &mut Context, name: &str, quiet: bool) -> Result<pb::ImageProgress> {
     let request = pb::PushImageRequest { reference: name.to_owned(), ..Default::default() };
     let mut stream = cx.client().await?.local.push_image(request).await.into_message()?;
-    let (mut progress, mut layers) = (cx.new_progress(), Vec::new());
+    let mut progress = cx.new_progress();
+    let mut layers = Vec::new();
     while let Some(message) = stream.message().await.into_message()? {
         if !message.digest.is_empty() {
             return Ok(message);

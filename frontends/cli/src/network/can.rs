@@ -52,11 +52,13 @@ impl Can {
             let mut services = client.services(&[name.to_owned()]).await?.services;
             Ok(decode_one(services.pop().context("no service was found")?)?)
         };
-        let (from, to) = (find(&self.from).await?, find(&self.to.service).await?);
+        let from = find(&self.from).await?;
+        let to = find(&self.to.service).await?;
         let networks: Vec<Network> = decode_all(client.networks(&[]).await?)?;
         let networks: BTreeMap<NetworkId, Network> =
             networks.into_iter().map(|network| (network.id, network)).collect();
-        let (port, protocol) = (self.to.port, self.to.protocol);
+        let port = self.to.port;
+        let protocol = self.to.protocol;
         let paths = policy::compute_reachability(&from, &to, port, protocol, |id| networks.get(&id));
         let text = render(&from, &to, port, protocol, &paths, &networks)?;
         cx.print(&text)?;
@@ -75,7 +77,8 @@ fn render(
     paths: &Reachability,
     networks: &BTreeMap<NetworkId, Network>,
 ) -> Result<String> {
-    let (source, target) = (&from.spec.name, &to.spec.name);
+    let source = &from.spec.name;
+    let target = &to.spec.name;
     let name =
         |id: &NetworkId| networks.get(id).map_or_else(|| id.to_string(), |network| network.name.clone());
     let mut text = String::new();
@@ -151,7 +154,8 @@ mod tests {
             service.spec.endpoint.allow = allow.iter().map(|text| text.parse().expect("an entry")).collect();
             service
         };
-        let (web, far) = (service("web", &[2, 1], &[]), service("far", &[7], &[]));
+        let web = service("web", &[2, 1], &[]);
+        let far = service("far", &[7], &[]);
         let db = service("db", &[1, 2], &["web:5432", "cache"]);
         let explain = |from: &Service, to: &Service, port, protocol| {
             let paths = policy::compute_reachability(from, to, port, protocol, |id| networks.get(&id));

@@ -47,7 +47,8 @@ fn render(report: &pb::DoctorReport) -> Result<String> {
             writeln!(problems, "\n{}: {}", node.hostname, node.problem)?;
         }
         for pair in &node.peers {
-            let (from, to) = (&node.hostname, &pair.hostname);
+            let from = &node.hostname;
+            let to = &pair.hostname;
             if !pair.problem.is_empty() {
                 writeln!(problems, "\n{from} to {to}: {}", pair.problem)?;
             }

@@ -31,7 +31,8 @@ impl Rm {
                     "canceled; node `{node}` was not removed"
                 );
             }
-            let (force, keep_volumes) = (self.force, self.keep_volumes);
+            let force = self.force;
+            let keep_volumes = self.keep_volumes;
             let request =
                 pb::RemoveNodeRequest { node: client.resolve_node_name(node).await?, force, keep_volumes };
             let removed = client.control.remove_node(request).await;

@@ -55,7 +55,8 @@ impl Update {
             let (nodes, response) = super::list_nodes(&mut client).await?;
             cx.print_warnings(&self.removal_warnings(super::find(&nodes, &response.self_id, &self.node)?))?;
         }
-        let (mut labels_add, mut labels_rm) = (self.label_add, self.label_rm);
+        let mut labels_add = self.label_add;
+        let mut labels_rm = self.label_rm;
         match self.http {
             Some(true) => labels_rm.push(HTTP_LABEL.to_owned()),
             Some(false) => labels_add.push((HTTP_LABEL.to_owned(), "false".to_owned())),

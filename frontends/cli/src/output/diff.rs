@@ -18,7 +18,8 @@ pub fn diff_config(name: &str, before: &[u8], after: &[u8]) -> Vec<(Action, Stri
     let (Ok(old), Ok(new)) = (str::from_utf8(before), str::from_utf8(after)) else {
         return vec![note(format!("@@ {name}: binary data, {} → {} bytes @@", before.len(), after.len()))];
     };
-    let (old, new) = (Vec::from_iter(old.lines()), Vec::from_iter(new.lines()));
+    let old = Vec::from_iter(old.lines());
+    let new = Vec::from_iter(new.lines());
     let edits = capture_diff_slices_deadline(Algorithm::Myers, &old, &new, Some(Instant::now() + TIME_LIMIT));
     let mut lines = Vec::new();
     for hunk in group_diff_ops(edits, CONTEXT_LINES) {

@@ -12,21 +12,27 @@ pub fn natural_cmp(one: &str, other: &str) -> Ordering {
     // whole.
     let common = one.bytes().zip(other.bytes()).take_while(|(a, b)| a == b).count();
     let start = one.as_bytes()[..common].iter().rposition(|it| it.is_ascii() && !it.is_ascii_digit());
-    let (mut a, mut b) = (&one[start.unwrap_or(0)..], &other[start.unwrap_or(0)..]);
+    let mut a = &one[start.unwrap_or(0)..];
+    let mut b = &other[start.unwrap_or(0)..];
     loop {
-        let (digits_a, digits_b) = (split(a), split(b));
+        let digits_a = split(a);
+        let digits_b = split(b);
         let order = if digits_a > 0 && digits_b > 0 {
-            let (x, y) = (a[..digits_a].trim_start_matches('0'), b[..digits_b].trim_start_matches('0'));
+            let x = a[..digits_a].trim_start_matches('0');
+            let y = b[..digits_b].trim_start_matches('0');
             let order = x.len().cmp(&y.len()).then_with(|| x.cmp(y));
-            (a, b) = (&a[digits_a..], &b[digits_b..]);
+            a = &a[digits_a..];
+            b = &b[digits_b..];
             order
         } else {
-            let (mut rest_a, mut rest_b) = (a.chars(), b.chars());
+            let mut rest_a = a.chars();
+            let mut rest_b = b.chars();
             let order = match (rest_a.next(), rest_b.next()) {
                 (None, None) => return one.cmp(other),
                 (x, y) => x.cmp(&y),
             };
-            (a, b) = (rest_a.as_str(), rest_b.as_str());
+            a = rest_a.as_str();
+            b = rest_b.as_str();
             order
         };
         if order.is_ne() {

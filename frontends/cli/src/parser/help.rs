@@ -241,7 +241,8 @@ fn top_level_help(root: &Command) -> String {
 
 /// Comma-separated names, wrapped onto as many lines as needed.
 fn wrap_names(names: &[&str]) -> String {
-    let (mut text, mut column) = (String::new(), INDENT);
+    let mut text = String::new();
+    let mut column = INDENT;
     for (at, name) in names.iter().enumerate() {
         let name = if at + 1 == names.len() { (*name).to_owned() } else { format!("{name},") };
         if column + 1 + name.len() > TERMINAL_WIDTH {

@@ -62,7 +62,8 @@ impl ContextCommand {
             }
             Self::Ls { options } => {
                 filter::validate_keys(&options.filters, &["name"])?;
-                let (file, mut rows) = (ContextFile::load()?, Vec::new());
+                let file = ContextFile::load()?;
+                let mut rows = Vec::new();
                 for name in [DEFAULT_CONTEXT].into_iter().chain(file.hosts.keys().map(String::as_str)) {
                     if filter::matches_any(&options.filters, "name", |part| name.contains(part)) {
                         let row = Struct::new("context")

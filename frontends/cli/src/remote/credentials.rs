@@ -113,7 +113,8 @@ impl Credentials {
         // Ignore failures: the credentials are still valid, and the background task or a later command retries.
         let _ = self.renew_if_due(address, &context, connection).await;
         let _ = self.refresh_managers_if_due(&context, connection).await;
-        let (address, renewed) = (address.clone(), connection.clone());
+        let address = address.clone();
+        let renewed = connection.clone();
         tokio::spawn(async move {
             loop {
                 tokio::time::sleep(RENEWAL_POLL_INTERVAL).await;
@@ -146,8 +147,8 @@ impl Credentials {
             Secret::Certificate { key_pem, renew_at_ms: Some(at_ms), .. } if *at_ms <= now_ms() => key_pem,
             _ => return Ok(()),
         };
-        let (mut login, request) =
-            (connection.client(None).login, pb::RenewLoginRequest { csr_pem: create_csr(key_pem)? });
+        let mut login = connection.client(None).login;
+        let request = pb::RenewLoginRequest { csr_pem: create_csr(key_pem)? };
         let issued =
             tokio::time::timeout(RENEWAL_TIMEOUT, login.renew_login(request)).await?.into_message()?;
         let renewed = Self::from_certificate(self.ca_hash.clone(), key_pem.clone(), issued);

@@ -96,7 +96,8 @@ impl Target {
 
     /// The name and the credentials of the selected context, or else of a login to the same address or cluster.
     pub(crate) async fn stored_login(&self, address: &ApiAddress) -> Result<(String, Credentials)> {
-        let (file, mut logins) = (ContextFile::load()?, Vec::new());
+        let file = ContextFile::load()?;
+        let mut logins = Vec::new();
         for name in file.names_with_address(&self.address) {
             if self.context.as_ref().is_none_or(|selected| *selected == name) {
                 logins.extend(Credentials::load(&name)?.map(|credentials| (name, credentials)));

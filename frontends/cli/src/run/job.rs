@@ -134,7 +134,8 @@ async fn wait_for_start(
     client: &mut Client,
     created: &pb::CreateServiceResponse,
 ) -> Result<String> {
-    let (service, version) = (created.id.clone(), created.version);
+    let service = created.id.clone();
+    let version = created.version;
     let request = pb::WatchServiceRequest { service, version, ..Default::default() };
     let mut stream = client.control.watch_service(request).await.into_message()?;
     let mut progress = cx.new_progress();

@@ -74,7 +74,8 @@ fn update_files(
         }
         // Unpin the other mounts of this secret or config, so that a container never sees two versions of it.
         for file in files.iter_mut().filter(|file| is_from_source(file, &new.name)) {
-            (file.version, file.payload) = (0, PayloadId::default());
+            file.version = 0;
+            file.payload = PayloadId::default();
         }
         match files.iter_mut().find(|file| file.path(kind) == new.path(kind)) {
             Some(file) => *file = new,

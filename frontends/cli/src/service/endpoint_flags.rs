@@ -88,7 +88,8 @@ impl FromStr for NetworkArg {
         if !text.contains('=') {
             return Ok(Self(Joined { network: text.to_owned(), ..Joined::default() }));
         }
-        let (mut network, mut aliases) = (None, BTreeSet::new());
+        let mut network = None;
+        let mut aliases = BTreeSet::new();
         for part in text.split(',') {
             match part.split_once('=') {
                 Some(("name", value)) => network = Some(value.to_owned()),

@@ -19,7 +19,8 @@ pub fn read(path: &Path) -> Result<Vec<EnvVarArg>> {
 }
 
 fn parse(mut file: impl BufRead) -> Result<Vec<EnvVarArg>> {
-    let (mut variables, mut line) = (Vec::new(), Vec::new());
+    let mut variables = Vec::new();
+    let mut line = Vec::new();
     for number in 1.. {
         line.clear();
         let length = file.by_ref().take(LINE_MAX).read_until(b'\n', &mut line)?;

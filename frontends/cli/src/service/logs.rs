@@ -101,7 +101,8 @@ impl LogOptions {
     /// Prints the output of these services and tasks, in the order in which it arrives.
     pub async fn print_all(&self, cx: &mut Context, of: &[String]) -> Result<()> {
         let request = self.request()?;
-        let (mut client, mut streams) = (cx.client().await?, Vec::new());
+        let mut client = cx.client().await?;
+        let mut streams = Vec::new();
         for of in of {
             let request = pb::LogsRequest { of: self.container.qualify_name(of), ..request.clone() };
             let error_context = move || format!("cannot read the logs of `{of}`");
@@ -118,7 +119,8 @@ impl LogOptions {
             };
             streams.push(stream.map(checked));
         }
-        let (mut streams, mut printer) = (select_all(streams), self.printer());
+        let mut streams = select_all(streams);
+        let mut printer = self.printer();
         while let Some(line) = streams.next().await.transpose()? {
             printer.push(cx, line)?;
         }
@@ -154,7 +156,8 @@ impl LogOptions {
             text.extend(format!("{from:0$}    | ", *width).into_bytes());
         }
         if self.details {
-            let (node, task) = (&line.node_name, &line.task_id);
+            let node = &line.node_name;
+            let task = &line.task_id;
             text.extend(format!("rswarm.node.name={node},rswarm.task.id={task} ").into_bytes());
         }
         text.extend_from_slice(&line.line);
@@ -203,7 +206,8 @@ impl LineAssembler {
         if !next.partial && !self.partial_lines.contains_key(&stream_key) {
             return Some(next);
         }
-        let (partial, text) = (next.partial, next.line.clone());
+        let partial = next.partial;
+        let text = next.line.clone();
         let (_, buffer) = self.partial_lines.entry(stream_key.clone()).or_insert_with(|| (next, Vec::new()));
         buffer.extend_from_slice(&text);
         if partial && buffer.len() < Self::LINE_MAX {

@@ -125,7 +125,8 @@ impl ContainerOptions {
             };
         }
         for (size, reserved) in self.reserve_hugepages {
-            let (kind, generic) = (huge_pages::kind(size), &mut task.resources.generic);
+            let kind = huge_pages::kind(size);
+            let generic = &mut task.resources.generic;
             match reserved.unwrap_or(0).div_ceil(size.max(1)) {
                 0 => generic.remove(&kind),
                 pages => generic.insert(kind, pages),
@@ -436,7 +437,8 @@ mod tests {
         apply(&mut task, &["--limit-pids", "0", "--shm-size", "1m", "--log-opt", "max-size=1m"]);
         apply(&mut task, &["--userns", "auto", "--limit-hugepages", "2MB=64m", "--limit-hugepages", "1g=-1"]);
         apply(&mut task, &["--domainname", "example.org"]);
-        let (container, bounds) = (&task.containers[0], &task.resources.bounds);
+        let container = &task.containers[0];
+        let bounds = &task.resources.bounds;
         let profile = &container.options;
         assert!(container.init && container.tty && profile.stdin);
         assert_eq!((profile.userns, profile.domainname.as_str()), (Userns::Auto, "example.org"));

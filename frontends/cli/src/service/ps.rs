@@ -344,8 +344,8 @@ mod tests {
         let tasks = [Observed::Running, Observed::Pending]
             .map(|observed| samples::sample_task(1, 1, Some(1), Desired::Running, observed));
         let list = ListOptions { format: Some("{{.Ports}}".into()), ..ListOptions::default() };
-        let (node_info, options) =
-            (NodeInfo { ports, ..node_info() }, PsOptions { list, ..PsOptions::default() });
+        let node_info = NodeInfo { ports, ..node_info() };
+        let options = PsOptions { list, ..PsOptions::default() };
         let text = render(Vec::from(tasks), &node_info, None, samples::NOW_MS, &options).expect("it renders");
         assert_eq!(text, "*:8080->80/tcp\n\n");
     }

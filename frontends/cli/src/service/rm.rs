@@ -40,7 +40,8 @@ impl Rm {
             }
         });
         let mut responses = stream::iter(requests).buffered(MAX_CONCURRENT_REMOVALS);
-        let (mut removed, mut last_error) = (Vec::new(), None::<anyhow::Error>);
+        let mut removed = Vec::new();
+        let mut last_error = None::<anyhow::Error>;
         while let Some((response, name)) = responses.next().await {
             match response {
                 Ok(service) => {

@@ -21,7 +21,8 @@ pub struct Promote {
 
 impl Promote {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
-        let (mut client, name) = (cx.client().await?, &self.service);
+        let mut client = cx.client().await?;
+        let name = &self.service;
         let response =
             client.canaries.promote_canary(pb::PromoteCanaryRequest { service: name.clone() }).await;
         let response = response.into_message().with_context(|| format!("cannot promote `{name}`"))?;

@@ -173,7 +173,9 @@ impl Update {
         if let Some(replicas) = replicas.filter(|it| service.ignores_replicas(*it)) {
             let scaled = super::autoscale::scale(&mut client, &service, replicas).await;
             let scaled = scaled.with_context(|| format!("`{name}` is updated, but cannot be scaled"))?;
-            (updated.changed, updated.version, updated.warnings) = (true, scaled.version, scaled.warnings);
+            updated.changed = true;
+            updated.version = scaled.version;
+            updated.warnings = scaled.warnings;
         }
         cx.print_warnings(&updated.warnings)?;
         wait.print_notes(cx, &updated.images)?;

@@ -58,7 +58,8 @@ impl WaitOptions {
 
     /// Makes the command wait even with `--detach`, for at most `timeout`.
     pub fn force_wait(&mut self, timeout: Option<Duration>) {
-        (self.detach, self.timeout) = (false, timeout.or(self.timeout));
+        self.detach = false;
+        self.timeout = timeout.or(self.timeout);
     }
 
     /// Makes the command return without waiting for convergence.
@@ -146,7 +147,8 @@ async fn print_log_tail(cx: &mut Context, client: &mut Client, last: &pb::Servic
     if last.failing_task_id.is_empty() {
         return Ok(());
     }
-    let (of, tail) = (last.failing_task_id.clone(), LOG_TAIL_LINES);
+    let of = last.failing_task_id.clone();
+    let tail = LOG_TAIL_LINES;
     let request = pb::LogsRequest { of, tail, stdout: true, stderr: true, ..Default::default() };
     let lines = async {
         let mut stream = client.control.logs(request).await?.into_inner();
@@ -197,7 +199,8 @@ fn progress_lines(
     let mut head = match removal {
         true => format!("{name}: {} still stopping", format_task_count(progress.tasks.len())),
         false if progress.job => {
-            let (completed, running) = (progress.completed, progress.running);
+            let completed = progress.completed;
+            let running = progress.running;
             format!(
                 "{name}: {completed} of {} completed, {running} running",
                 format_task_count(progress.desired as usize)

@@ -53,7 +53,8 @@ impl ComposeBuild {
         source.set_name(name);
         let project = source.load(cx)?;
         source.report_diagnostics(cx, &project.diagnostics)?;
-        let (selected, mut builds) = (self.wanted_services(&project, name)?, source.read(name)?.builds);
+        let selected = self.wanted_services(&project, name)?;
+        let mut builds = source.read(name)?.builds;
         for build in builds.values_mut() {
             self.apply_flags(&source, &mut build.spec)?;
         }

@@ -75,7 +75,8 @@ mod tests {
 
     fn problem(kind: Kind, of: &str, name: &str, message: &str, since_ms: u64) -> pb::Problem {
         let command = if of == "cluster" { "rswarm ca".into() } else { format!("rswarm why {name}") };
-        let (kind, severity) = (kind.word().into(), "outage".into());
+        let kind = kind.word().into();
+        let severity = "outage".into();
         pb::Problem {
             kind,
             severity,

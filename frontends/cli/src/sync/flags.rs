@@ -70,7 +70,8 @@ impl SyncFlags {
     /// Applies the given options to `spec`, and returns the access token from `--token-file`, if any.
     pub fn apply(self, spec: &mut SyncSpec) -> Result<Option<String>> {
         if self.branch.is_some() || self.tag.is_some() {
-            (spec.branch, spec.tag) = (self.branch.unwrap_or_default(), self.tag.unwrap_or_default());
+            spec.branch = self.branch.unwrap_or_default();
+            spec.tag = self.tag.unwrap_or_default();
         }
         for (list, values) in [
             (&mut spec.files, self.files),

@@ -28,7 +28,8 @@ pub struct Now {
 
 impl Now {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
-        let (Self { name, retry, confirm, waiting }, mut client) = (self, cx.client().await?);
+        let Self { name, retry, confirm, waiting } = self;
+        let mut client = cx.client().await?;
         super::wait::poll(cx, &mut client, pb::PollSyncRequest { name, retry, confirm }, &waiting).await
     }
 }

@@ -132,7 +132,8 @@ pub struct Inspect {
 
 impl Inspect {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
-        let (mut client, mut objects) = (cx.client().await?, Vec::new());
+        let mut client = cx.client().await?;
+        let mut objects = Vec::new();
         for name in &self.names {
             objects
                 .push(inspect::with_response_age(render(&client.git_sync(name).await?), cx.response_age()));

@@ -90,7 +90,8 @@ pub struct Update {
 
 impl Update {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
-        let (mut client, name) = (cx.client().await?, self.name);
+        let mut client = cx.client().await?;
+        let name = self.name;
         let sync = client.git_sync(&name).await?;
         let mut spec = SyncSpec { url: self.url.unwrap_or(sync.spec.url), ..sync.spec };
         let token = self.flags.apply(&mut spec)?.or(self.no_token.then(String::new));

@@ -38,7 +38,8 @@ async fn wait_for_deployment(
     name: &str,
     before: &GitSync,
 ) -> Result<()> {
-    let (mut printed, mut retries) = (BTreeSet::new(), RetryTimer::default());
+    let mut printed = BTreeSet::new();
+    let mut retries = RetryTimer::default();
     loop {
         let (sync, services) = match read_progress(client, name).await {
             Ok(progress) => progress,

@@ -146,7 +146,8 @@ impl Attach {
         let (detach, mut detached) = mpsc::channel(1);
         if stdin {
             let keys = if terminal { self.detach_keys.0.clone() } else { Vec::new() };
-            let (sender, credit) = (sender.clone(), credit.clone());
+            let sender = sender.clone();
+            let credit = credit.clone();
             let forward = move || {
                 let mut matcher = DetachKeyMatcher { keys, matched_keys: 0 };
                 if forward_stdin(&sender, &credit, |bytes| matcher.feed(bytes)) {

@@ -115,7 +115,8 @@ impl ExecOptions {
             tokio::spawn(forward_resizes(sender.clone()));
         }
         if with_stdin {
-            let (sender, credit) = (sender.clone(), credit.clone());
+            let sender = sender.clone();
+            let credit = credit.clone();
             let forward = move || forward_stdin(&sender, &credit, |bytes| (bytes.to_vec(), false));
             std::thread::Builder::new().name("stdin".into()).spawn(forward)?;
         }

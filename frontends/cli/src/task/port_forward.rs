@@ -89,7 +89,9 @@ async fn listen(
                 continue;
             }
         };
-        let (client, task, problem) = (client.clone(), task.clone(), problem.clone());
+        let client = client.clone();
+        let task = task.clone();
+        let problem = problem.clone();
         tokio::spawn(async move {
             if let Err(error) = forward_connection(stream, client, &task, port).await {
                 let _ = problem.send(format!("{error:#}")).await;

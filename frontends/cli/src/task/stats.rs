@@ -177,7 +177,8 @@ mod tests {
             }),
             ..Default::default()
         };
-        let (before, now) = (response(1_000_000_000, 0), response(3_000_000_000, 3_000_000_000));
+        let before = response(1_000_000_000, 0);
+        let now = response(3_000_000_000, 3_000_000_000);
         let rows = [table_row(&now, Some(&before)), table_row(&now, None)];
         let format = "{{.Name}} {{.CPUPerc}} {{.MemUsage}} {{.MemPerc}} {{.NetIO}} {{.PIDs}} {{.Pressure}}";
         let options = ListOptions { format: Some(format.into()), ..ListOptions::default() };

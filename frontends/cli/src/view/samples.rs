@@ -84,7 +84,8 @@ pub fn sample_service(name: &str) -> Service {
     task.networks = vec![network];
     task.resources.limits = Resources { nano_cpus: 500_000_000, memory_bytes: 64 << 20 };
     task.placement.constraints = vec!["node.labels.disk==ssd".parse().expect("a constraint")];
-    let (protocol, mode) = (Protocol::Tcp, PortMode::Ingress);
+    let protocol = Protocol::Tcp;
+    let mode = PortMode::Ingress;
     spec.endpoint.ports = vec![PortSpec {
         published: Some(8080),
         target: 80,

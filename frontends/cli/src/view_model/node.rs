@@ -74,7 +74,8 @@ pub(super) fn reservations_by_node(tasks: &[model::Task]) -> BTreeMap<NodeId, Re
     let mut nodes: BTreeMap<NodeId, Resources> = BTreeMap::new();
     for task in tasks.iter().filter(|task| task.is_live()) {
         let Some(node) = task.node else { continue };
-        let (sum, reservations) = (nodes.entry(node).or_default(), task.spec.total_reservations());
+        let sum = nodes.entry(node).or_default();
+        let reservations = task.spec.total_reservations();
         sum.nano_cpus = sum.nano_cpus.saturating_add(reservations.nano_cpus);
         sum.memory_bytes = sum.memory_bytes.saturating_add(reservations.memory_bytes);
     }

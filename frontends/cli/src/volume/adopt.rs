@@ -21,7 +21,8 @@ pub struct Adopt {
 
 impl Adopt {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
-        let (mut client, name) = (cx.client().await?, &self.volume);
+        let mut client = cx.client().await?;
+        let name = &self.volume;
         let action = Action::Adopt(request::Adopt {
             node: client.resolve_node_name(&self.node).await?,
             generation: self.generation,

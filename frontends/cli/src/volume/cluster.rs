@@ -70,7 +70,8 @@ pub async fn switch_copy(cx: &mut Context, client: &mut Client, name: &str, acti
     let after = current(list(client).await?).and_then(|listed| listed.volume);
     let restarts =
         after.zip(before.volume).is_some_and(|(after, before)| after.restart_before > before.restart_before);
-    let (mut progress, deadline) = (cx.new_progress(), Instant::now() + STOP_TIMEOUT);
+    let mut progress = cx.new_progress();
+    let deadline = Instant::now() + STOP_TIMEOUT;
     while restarts && !displaced.is_empty() && !running(client).await?.is_disjoint(&displaced) {
         if Instant::now() >= deadline {
             progress.clear(&mut cx.err)?;

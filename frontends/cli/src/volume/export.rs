@@ -31,7 +31,8 @@ impl Export {
                 .with_help("specify a file with --output")
                 .into());
         }
-        let (mut client, name) = (cx.client().await?, self.volume);
+        let mut client = cx.client().await?;
+        let name = self.volume;
         let node = match &self.node {
             Some(node) => client.resolve_node_name(node).await?,
             None => String::new(),
@@ -60,7 +61,8 @@ impl Export {
                 .into());
         }
         let mut file = output.as_ref().map(create).transpose()?;
-        let (mut progress, mut bytes) = (cx.new_progress(), 0);
+        let mut progress = cx.new_progress();
+        let mut bytes = 0;
         while let Some(chunk) = chunks
             .message()
             .await

@@ -49,7 +49,8 @@ impl Import {
                 "send an archive: tar -C DIRECTORY -c . | rswarm -H URL volume import VOLUME -",
             )?;
         }
-        let (mut client, name) = (cx.client().await?, &self.volume);
+        let mut client = cx.client().await?;
+        let name = &self.volume;
         let source =
             if self.from_docker { docker_volume_dir(&self.source).await? } else { self.source.clone() };
         let to = match &self.to {
@@ -112,7 +113,8 @@ async fn upload_files(
     } else {
         Some(Box::new(tokio::fs::File::open(source).await.with_context(unreadable)?))
     };
-    let (name, (sender, chunks)) = (head.name.clone(), mpsc::channel(4));
+    let name = head.name.clone();
+    let (sender, chunks) = mpsc::channel(4);
     let feeder = tokio::spawn(send_chunks(head, input, sender));
     let mut responses = client.local.import_volume(ReceiverStream::new(chunks)).await.into_message()?;
     let mut progress = cx.new_progress();

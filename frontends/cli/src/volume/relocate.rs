@@ -42,7 +42,8 @@ pub struct Move {
 
 impl Move {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
-        let (mut client, name) = (cx.client().await?, &self.volume);
+        let mut client = cx.client().await?;
+        let name = &self.volume;
         if self.cancel {
             cluster::change_volume(&mut client, name, Action::CancelMove(Plain {})).await?;
         } else {
@@ -76,7 +77,8 @@ pub async fn move_to(cx: &mut Context, client: &mut Client, name: &str, to: Stri
 
 /// Moves all movable volumes off a node, one move at a time. Volumes that must share a node move together.
 pub async fn evacuate_node(cx: &mut Context, client: &mut Client, node: &str) -> Result<()> {
-    let (mut tried, mut failures) = (std::collections::BTreeSet::new(), Vec::new());
+    let mut tried = std::collections::BTreeSet::new();
+    let mut failures = Vec::new();
     loop {
         let response = cluster::list(client).await?;
         let Some(volume) = volumes_to_evacuate(&response, node).find(|volume| !tried.contains(&volume.name))
@@ -146,7 +148,8 @@ async fn wait_for_transfer(
     let Some(transfer) = moving_volumes.first().and_then(|volume| volume.transfer.as_ref()) else {
         return Ok(BTreeSet::new());
     };
-    let (mut progress, mut last_response_at) = (cx.new_progress(), Instant::now());
+    let mut progress = cx.new_progress();
+    let mut last_response_at = Instant::now();
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         let listed = match cluster::list(client).await {
@@ -160,7 +163,9 @@ async fn wait_for_transfer(
         let sizes = client.control.measure_volumes(pb::MeasureVolumesRequest { moves_only: true }).await;
         let sizes = sizes.map(tonic::Response::into_inner).unwrap_or_default().copies;
         let target = listed.node_names.get(&transfer.target).unwrap_or(&transfer.target);
-        let (mut lines, mut services, mut is_done) = (Vec::new(), BTreeSet::new(), true);
+        let mut lines = Vec::new();
+        let mut services = BTreeSet::new();
+        let mut is_done = true;
         for initial in moving_volumes {
             let now = listed
                 .volumes

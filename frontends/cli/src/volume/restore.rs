@@ -48,7 +48,8 @@ impl Restore {
             || self.replace
             || self.source.is_given()
             || [&self.cluster, &self.to, &self.target].iter().any(|option| option.is_some());
-        let (volume, snapshot) = (self.volume.unwrap_or_default(), self.snapshot.unwrap_or_default());
+        let volume = self.volume.unwrap_or_default();
+        let snapshot = self.snapshot.unwrap_or_default();
         let what =
             if self.all { "cannot restore the volumes".into() } else { format!("cannot restore `{volume}`") };
         let mut client = cx.client().await?;
@@ -69,7 +70,8 @@ impl Restore {
         };
         let mut events =
             client.backups.restore_volume_backup(request).await.into_message().context(what.clone())?;
-        let (mut progress, mut last_error) = (cx.new_progress(), None);
+        let mut progress = cx.new_progress();
+        let mut last_error = None;
         let failure =
             |status: Status, what: String| anyhow::Error::from(failure_from_status(&status)).context(what);
         while let Some(event) = events.message().await.transpose() {
@@ -107,7 +109,8 @@ impl Restore {
 /// Describes a backup snapshot by its ID, destination, size and age.
 pub(super) fn describe_snapshot(snapshot: &pb::BackupSnapshot) -> String {
     let pb::BackupSnapshot { id, destination, total_bytes, time_ms, .. } = snapshot;
-    let (time, age) = (format_utc(WallTime(*time_ms)), format_time_ago(*time_ms, now_ms()).to_lowercase());
+    let time = format_utc(WallTime(*time_ms));
+    let age = format_time_ago(*time_ms, now_ms()).to_lowercase();
     format!("snapshot {} in {destination} ({}, taken {time}, {age})", short_id(id), size(*total_bytes))
 }
 

@@ -132,7 +132,8 @@ impl Archive {
     }
 
     async fn read(&self, offset: u64, size: u64) -> Result<Bytes, Failure> {
-        let (contents, mut data) = (self.contents.clone(), vec![0; size as usize]);
+        let contents = self.contents.clone();
+        let mut data = vec![0; size as usize];
         let read = spawn_blocking(move || contents.read_exact_at(&mut data, offset).map(|()| data.into()));
         read.await.unwrap_or_else(|error| Err(error.into())).map_err(disk_error)
     }
@@ -141,7 +142,9 @@ impl Archive {
 /// Follows the symbolic links in a path without leaving the context. Returns `None` for a loop.
 pub(super) fn resolve<'a>(path: &'a str, read_link: &dyn Fn(&[u8]) -> Option<&'a Bytes>) -> Option<Bytes> {
     let reversed = |path: &'a [u8]| path.rsplit(|byte| *byte == b'/');
-    let (mut rest, mut resolved, mut links) = (Vec::from_iter(reversed(path.as_bytes())), Vec::new(), 0);
+    let mut rest = Vec::from_iter(reversed(path.as_bytes()));
+    let mut resolved = Vec::new();
+    let mut links = 0;
     while let Some(name) = rest.pop() {
         match name {
             b"" | b"." => continue,
@@ -165,7 +168,9 @@ fn spool(input: &mut dyn Read, contents: &File) -> Result<Index, Failure> {
     let position = Cell::new(0);
     let mut archive = tarball::Reader::new(CountingReader(decompress(input).map_err(read_error)?, &position));
     let mut output = BufWriter::with_capacity(BATCH_BYTES, contents);
-    let (mut index, mut listing, mut end) = (Index::new(), ListingSize::default(), 0u64);
+    let mut index = Index::new();
+    let mut listing = ListingSize::default();
+    let mut end = 0u64;
     let mut buffer = vec![0; BATCH_BYTES];
     loop {
         let before = position.get();
@@ -191,7 +196,8 @@ fn spool(input: &mut dyn Read, contents: &File) -> Result<Index, Failure> {
                     hash.update(&buffer[..count]);
                     output.write_all(&buffer[..count]).map_err(disk_error)?;
                 }
-                (entry.size, entry.sha256) = (header.size, Bytes::copy_from_slice(hash.finish().as_ref()));
+                entry.size = header.size;
+                entry.sha256 = Bytes::copy_from_slice(hash.finish().as_ref());
             }
             tarball::Kind::HardLink => {
                 let target =

@@ -32,7 +32,8 @@ impl LineBuffer {
 /// Removes colors and other CSI sequences, and keeps only the last state of a line that redraws itself.
 pub(super) fn plain_line(line: &str) -> String {
     let line = line.trim_end_matches(['\r', '\n']).rsplit('\r').next().unwrap_or_default();
-    let (mut text, mut chars) = (String::new(), line.chars().peekable());
+    let mut text = String::new();
+    let mut chars = line.chars().peekable();
     while let Some(c) = chars.next() {
         if c == '\x1b' && chars.next_if_eq(&'[').is_some() {
             chars.find(|c| ('@'..='~').contains(c));

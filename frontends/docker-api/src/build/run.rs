@@ -73,8 +73,10 @@ impl Build {
                 None
             }
             Kind::Step(step) => {
-                let (id, is_running) = (step.id, step.state() == pb::build_step::State::Running);
-                let (name, reason) = (escape(&step.name), escape(&step.reason));
+                let id = step.id;
+                let is_running = step.state() == pb::build_step::State::Running;
+                let name = escape(&step.name);
+                let reason = escape(&step.reason);
                 self.pending = Some(Event::Step(pb::BuildStep { name, reason, ..step }));
                 if is_running { None } else { log(id, self.logs.remove(&id)?.flush()) }
             }

@@ -40,7 +40,8 @@ pub(crate) async fn list(api: &Api, call: &Call) -> Result<Reply, Failure> {
     for name in ["expose", "publish"] {
         filters.validate_with(name, |range| ports::parse_filter(range).is_some())?;
     }
-    let (names, is_task) = (filters.names()?, filters.parse_bool("is-task")?);
+    let names = filters.names()?;
+    let is_task = filters.parse_bool("is-task")?;
     let limit = call.query("limit").parse::<usize>().ok().filter(|limit| *limit > 0);
     // A status filter or a limit implies that exited containers are included.
     let includes_exited = ["exited", "status"].iter().any(|name| !filters.values(name).is_empty());

@@ -31,7 +31,9 @@ pub(crate) async fn stats(api: &Api, call: &Call, name: &str) -> Result<Reply, F
     let mut client = api.client();
     let containers = Containers::fetch(&mut client).await?;
     let container = containers.find(name)?;
-    let (task, id, name) = (container.state.task.clone(), container.id.clone(), container.name());
+    let task = container.state.task.clone();
+    let id = container.id.clone();
+    let name = container.name();
     let mut subject = StatsSource { client, task, id, name };
     let first = subject.measure().await?;
     // Clients compute CPU usage from two samples.

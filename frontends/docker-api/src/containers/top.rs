@@ -46,7 +46,8 @@ fn parse_columns(ps_args: &str) -> Result<Vec<(String, String)>, Failure> {
         ))
     };
     let mut format = if ps_args.trim().is_empty() { FULL_COLUMNS } else { SHORT_COLUMNS };
-    let (mut args, mut chosen) = (ps_args.split_whitespace(), Vec::new());
+    let mut args = ps_args.split_whitespace();
+    let mut chosen = Vec::new();
     while let Some(arg) = args.next() {
         let (flags, list) = arg.split_once('o').map_or((arg, None), |(flags, list)| (flags, Some(list)));
         for flag in flags.trim_start_matches('-').chars() {
@@ -91,7 +92,8 @@ impl Row<'_> {
         };
         let percent = |permille: u64| format!("{}.{}", permille / 10, permille % 10);
         let age_ms = self.now_ms.saturating_sub(process.started_at_ms).max(1);
-        let (cpu_permille, seconds) = (process.cpu_ns / 1000 / age_ms, process.cpu_ns / 1_000_000_000);
+        let cpu_permille = process.cpu_ns / 1000 / age_ms;
+        let seconds = process.cpu_ns / 1_000_000_000;
         Some(match column {
             "uid" | "user" => process.uid.to_string(),
             "pid" => process.pid.to_string(),

@@ -237,7 +237,8 @@ mod tests {
     use std::sync::Arc;
 
     fn containers() -> Containers {
-        let (task, network) = (TaskId(9), NetworkId(3));
+        let task = TaskId(9);
+        let network = NetworkId(3);
         let mut spec = ContainerSpec::new("box:1");
         spec.args = vec!["sleep".into(), "9".into()];
         let address = Ipv4Addr::new(10, 0, 1, 7);

@@ -22,7 +22,8 @@ pub(crate) async fn pull(api: &Api, call: &Call) -> Result<Reply, Failure> {
             "rswarm does not import file systems: build an image with `FROM scratch` and `ADD ARCHIVE /`",
         ));
     }
-    let (repository, tag) = (call.query("fromImage"), call.query("tag"));
+    let repository = call.query("fromImage");
+    let tag = call.query("tag");
     let reference = join_reference(repository, tag);
     let platform = call.query("platform").to_owned();
     let request = pb::PullImageRequest { reference, platform, credentials: credentials(call)? };

@@ -15,18 +15,22 @@ use tonic::Code;
 /// Deletes or evicts a workload's Pod. For a standalone Pod with its own manifest, rewrites the request into a plain
 /// DELETE and returns `None`.
 pub(super) async fn serve(call: &mut Call) -> Result<Option<Response>> {
-    let (state, body, is_eviction) = (call.view().await?, call.json()?, call.method == Method::POST);
+    let state = call.view().await?;
+    let body = call.json()?;
+    let is_eviction = call.method == Method::POST;
     let options = if is_eviction { &body["deleteOptions"] } else { &body };
     if options["gracePeriodSeconds"].is_u64() {
         call.warnings.push("gracePeriodSeconds is ignored; the pod's own grace period applies".into());
     }
     if state.manifest(target::namespace(call), "Pod", &call.target.name).is_some() {
-        (call.method, call.body) = (Method::DELETE, options.to_string().into());
+        call.method = Method::DELETE;
+        call.body = options.to_string().into();
         call.headers.insert(CONTENT_TYPE, HeaderValue::from_static(response::JSON));
         call.target.subresource.clear();
         return Ok(None);
     }
-    let (task, pod) = (target::find_task(call, &state)?, target::find_object(call, &state, "Pod")?);
+    let task = target::find_task(call, &state)?;
+    let pod = target::find_object(call, &state, "Pod")?;
     if let Some((key, _)) =
         options["preconditions"].entries().find(|(key, it)| !it.is_null() && pod.0["metadata"][*key] != **it)
     {

@@ -28,7 +28,8 @@ pub(super) async fn serve(call: &mut Call) -> Result<Response> {
     let task = target::find_task(call, &state)?;
     let container = target::container_reference(&task, target::find_container(call, &task)?);
     let handshake = Handshake::new(call, &PROTOCOLS)?;
-    let (stdin, output_flags) = (call.flag("stdin"), [call.flag("stdout"), call.flag("stderr")]);
+    let stdin = call.flag("stdin");
+    let output_flags = [call.flag("stdout"), call.flag("stderr")];
     // Start with a default terminal size; the client sends the real one in its first message.
     let tty = call.flag("tty").then_some(pb::WindowSize { rows: 24, columns: 80 });
     let args = Vec::from_iter(call.params("command").map(str::to_owned));
@@ -40,7 +41,8 @@ pub(super) async fn serve(call: &mut Call) -> Result<Response> {
     let client = call.client.clone();
     // Errors go into the status stream: after a failed upgrade, kubectl retries with SPDY and hides the first error.
     Ok(handshake.accept(move |Messages { incoming, outgoing }| async move {
-        let ((input, inputs), (credit, credits)) = (input_channel(), watch::channel(0));
+        let (input, inputs) = input_channel();
+        let (credit, credits) = watch::channel(0);
         let output = async {
             relay_output(
                 TaskOutput::open(client, container, kind, inputs).await?,

@@ -45,7 +45,8 @@ pub(super) async fn serve(call: &mut Call) -> Result<Response> {
     if call.flag("previous") {
         select_previous(call, &state, &task, &mut request)?;
     } else if task.observed < Observed::Ready || task.observed == Observed::Rejected {
-        let (pod, reason) = (&call.target.name, task.status_text());
+        let pod = &call.target.name;
+        let reason = task.status_text();
         return Err(ApiError::bad_request(format!("pod {pod:?} is waiting to start: {reason}")));
     }
     let bytes_left = number("limitBytes")?.and_then(|it| it.try_into().ok()).unwrap_or(usize::MAX);
@@ -116,7 +117,8 @@ impl LineFormat {
         text.extend_from_slice(&line.line);
         text.extend((!line.partial).then_some(b'\n'));
         text.truncate(self.bytes_left);
-        (self.is_mid_line, self.bytes_left) = (line.partial, self.bytes_left - text.len());
+        self.is_mid_line = line.partial;
+        self.bytes_left -= text.len();
         text.into()
     }
 }

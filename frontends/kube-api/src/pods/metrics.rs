@@ -26,7 +26,9 @@ pub(super) async fn serve(call: &mut Call) -> Result<Response> {
     if call.method != Method::GET || call.flag("watch") {
         return Err(ApiError::new(StatusCode::METHOD_NOT_ALLOWED, "metrics support only get and list"));
     }
-    let (state, filter, is_pod) = (call.view().await?, Filter::new(call)?, resource.is_namespaced);
+    let state = call.view().await?;
+    let filter = Filter::new(call)?;
+    let is_pod = resource.is_namespaced;
     let request = pb::UsageRequest {
         nodes: Vec::new(),
         ask: Some(pb::UseRequest { tasks: is_pod, ..Default::default() }),
@@ -53,7 +55,8 @@ pub(super) async fn serve(call: &mut Call) -> Result<Response> {
     let tasks: BTreeMap<_, _> = running
         .map(|task| ((namespace_of(&task.service_name).to_owned(), status::pod_name(&state, task)), task))
         .collect();
-    let (kind, name) = (format!("{}Metrics", resource.kind), &call.target.name);
+    let kind = format!("{}Metrics", resource.kind);
+    let name = &call.target.name;
     let now = format_rfc3339(UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos() as u64);
     let render = |object: &Object| {
         let (key, value) = if is_pod {

@@ -58,7 +58,8 @@ fn build_update_request(old: &Object, new: &Object, own_labels: &Labels) -> Resu
             )));
         }
     }
-    let (before, after) = (old.labels().string_map(), new.labels().string_map());
+    let before = old.labels().string_map();
+    let after = new.labels().string_map();
     if let Some((key, _)) =
         before.iter().find(|(key, value)| !own_labels.contains_key(*key) && after.get(*key) != Some(*value))
     {
@@ -68,7 +69,8 @@ fn build_update_request(old: &Object, new: &Object, own_labels: &Labels) -> Resu
     }
     let [was_cordoned, is_cordoned] = [old, new].map(|node| node.0["spec"]["unschedulable"].is_true());
     let availability = if is_cordoned { pb::Availability::Pause } else { pb::Availability::Active };
-    let (old_taints, new_taints) = (taints(old), taints(new));
+    let old_taints = taints(old);
+    let new_taints = taints(new);
     Ok(pb::UpdateNodeRequest {
         availability: (was_cordoned != is_cordoned).then_some(availability.into()),
         labels_rm: before.keys().filter(|key| !after.contains_key(*key)).cloned().collect(),

@@ -28,7 +28,8 @@ pub(super) async fn serve(call: &mut Call) -> Result<Response> {
     // Check the permission now, so that kubectl fails before it listens on a local port. The leader also checks each
     // connection.
     call.caller.require(Action::PortForward, target::namespace(call))?;
-    let (client, task) = (call.client.clone(), task.id.to_string());
+    let client = call.client.clone();
+    let task = task.id.to_string();
     Ok(Handshake::new(call, &[PROTOCOL])?.accept(move |Messages { incoming, outgoing }| {
         Session { client, task, outgoing, error_streams: BTreeMap::new(), connections: BTreeMap::new() }
             .run(incoming)
@@ -60,8 +61,8 @@ impl Session {
                 None => codec.input.extend_from_slice(&incoming.recv().await?),
                 Some(Frame::Open { stream, headers }) => {
                     self.connections.retain(|_, connection| !connection.closed.is_cancelled());
-                    let (request, is_data) =
-                        (headers.get("requestid")?, headers.get("streamtype")? == "data");
+                    let request = headers.get("requestid")?;
+                    let is_data = headers.get("streamtype")? == "data";
                     if !is_data && self.connections.len() + self.error_streams.len() >= CONNECTIONS_MAX {
                         self.outgoing.send(spdy::encode_reset(stream)).await.ok()?;
                         continue;
@@ -89,12 +90,14 @@ impl Session {
     }
 
     fn connect(&mut self, port: u32, data: u32, errors: u32) {
-        let ((input, inputs), closed) = (input_channel(), CancellationToken::new());
+        let (input, inputs) = input_channel();
+        let closed = CancellationToken::new();
         self.connections.insert(
             data,
             Connection { input, closed: closed.clone(), _close_on_drop: closed.clone().drop_guard() },
         );
-        let (kind, outgoing) = (StreamKind::Forward(pb::ForwardStream { port }), self.outgoing.clone());
+        let kind = StreamKind::Forward(pb::ForwardStream { port });
+        let outgoing = self.outgoing.clone();
         let opened = TaskOutput::open(self.client.clone(), self.task.clone(), kind, inputs);
         tokio::spawn(async move {
             let relayed = closed

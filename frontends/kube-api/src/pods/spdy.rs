@@ -42,7 +42,9 @@ impl Codec {
     /// Takes the next frame from the input, if it is complete.
     pub fn decode(&mut self) -> Result<Option<Frame>, ProtocolError> {
         let Some(mut header) = self.input.get(..8) else { return Ok(None) };
-        let (kind, flags, length) = (header.get_u32(), header.get_u8(), header.get_uint(3) as usize);
+        let kind = header.get_u32();
+        let flags = header.get_u8();
+        let length = header.get_uint(3) as usize;
         if length > FRAME_BYTES_MAX {
             return Err(ProtocolError);
         }
@@ -114,7 +116,8 @@ mod tests {
 
     #[test]
     fn header_blocks_share_one_compression_context() {
-        let (mut codec, mut deflater) = (Codec::new(), Compress::new(Compression::best(), true));
+        let mut codec = Codec::new();
+        let mut deflater = Compress::new(Compression::best(), true);
         assert_eq!(deflater.set_dictionary(&spdy_dictionary::build()).ok(), Some(0xe3c6_a7c2));
         for stream in [1_u32, 3] {
             let mut body = Vec::with_capacity(256);

@@ -127,7 +127,8 @@ async fn read_messages(
     let mut message = Vec::new();
     loop {
         let [first, second] = reader.read_u16().await?.to_be_bytes();
-        let (is_final, opcode) = (first & 0x80 != 0, first & 0x7f);
+        let is_final = first & 0x80 != 0;
+        let opcode = first & 0x7f;
         let length = match second & 0x7f {
             126 => reader.read_u16().await?.into(),
             127 => reader.read_u64().await?,
@@ -137,7 +138,8 @@ async fn read_messages(
         if second & 0x80 == 0 || length > length_max as u64 {
             return Err(io::Error::other("a WebSocket frame is not masked, or is too long"));
         }
-        let (mask, mut payload) = (reader.read_u32().await?.to_be_bytes(), vec![0; length as usize]);
+        let mask = reader.read_u32().await?.to_be_bytes();
+        let mut payload = vec![0; length as usize];
         reader.read_exact(&mut payload).await?;
         payload.iter_mut().enumerate().for_each(|(at, byte)| *byte ^= mask[at % 4]);
         match opcode {
@@ -171,7 +173,8 @@ mod tests {
 
     #[tokio::test]
     async fn fragments_are_joined_and_oversized_frames_rejected() {
-        let ((messages, mut received), (pings, mut pinged)) = (mpsc::channel(1), mpsc::channel(1));
+        let (messages, mut received) = mpsc::channel(1);
+        let (pings, mut pinged) = mpsc::channel(1);
         let frames = b"\x02\x81\x20\0\0\0A\x89\x81\0\0\0\0p\x80\x81\0\0\0\0b\x82\xff\xff\0\0\0\0\0\0\0";
         let error =
             read_messages(&frames[..], messages, pings).await.expect_err("the last frame is too long");

@@ -36,7 +36,8 @@ impl Labels {
 
     /// Adds the labels of a service, and its metrics path.
     pub(super) fn with_service(self, service: &Service) -> Self {
-        let (spec, port) = (&service.spec, scrape::port(service));
+        let spec = &service.spec;
+        let port = scrape::port(service);
         // Leave the mode empty for jobs, for which Prometheus's Swarm discovery has no mode name.
         let mode = if spec.mode.is_job() { "" } else { spec.mode.name() };
         let mut labels = self

@@ -14,7 +14,8 @@ pub(super) fn logs(cluster: Resource, events: &[pb::Event]) -> Logs {
 }
 
 fn record(event: &pb::Event) -> LogRecord {
-    let (kind, action) = (event.r#type.as_str(), event.action.as_str());
+    let kind = event.r#type.as_str();
+    let action = event.action.as_str();
     let event_attributes = event.attributes.iter().map(|attribute| Attribute {
         key: format!("rswarm.{}", attribute.name),
         value: Some(Text { text: attribute.value.clone() }),

@@ -42,7 +42,8 @@ fn nanos_to_seconds(ns: u64) -> f64 {
 /// The metrics of this node, its containers and, on the leader, the cluster.
 pub(super) fn metrics(snapshot: &MetricsSnapshot) -> Metrics {
     let mut metrics = Metrics::default();
-    let (containers, at_ns) = (&snapshot.containers, snapshot.now_ms.saturating_mul(1_000_000));
+    let containers = &snapshot.containers;
+    let at_ns = snapshot.now_ms.saturating_mul(1_000_000);
     let host = [("host.id", containers.node.as_str()), ("host.name", containers.hostname.as_str())];
     let boot_ns = snapshot.machine.boot_seconds.saturating_mul(1_000_000_000);
     let mut machine = usage_metrics("system", &snapshot.machine.usage(), boot_ns, at_ns);

@@ -49,7 +49,9 @@ pub fn export_otlp(
 async fn export(endpoint: OtlpEndpoint, daemon: PathBuf, problems: watch::Sender<BTreeSet<String>>) {
     let mut rounds = interval_at(Instant::now() + EXPORT_INTERVAL, EXPORT_INTERVAL);
     rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let (metrics, audit, now) = (Metrics::new(daemon), AuditCursor::default(), now_ms());
+    let metrics = Metrics::new(daemon);
+    let audit = AuditCursor::default();
+    let now = now_ms();
     let mut exporter = Exporter { metrics, endpoint, audit, events_since_ms: now, rollouts_since_ms: now };
     let mut health = RecentLosses::default();
     loop {
@@ -112,7 +114,8 @@ impl Exporter {
             // twice, but none are lost.
             let since_ms =
                 snapshot.now_ms.saturating_sub(EXPORT_INTERVAL.as_millis() as u64 + SETTLE_DELAY_MS);
-            (self.events_since_ms, self.rollouts_since_ms) = (since_ms, since_ms);
+            self.events_since_ms = since_ms;
+            self.rollouts_since_ms = since_ms;
         } else if let Some(cluster) = &snapshot.cluster {
             let until_ms = snapshot.now_ms.saturating_sub(SETTLE_DELAY_MS);
             outcomes.push(self.export_events(&snapshot.status, until_ms).await);
@@ -122,7 +125,8 @@ impl Exporter {
     }
 
     async fn export_events(&mut self, status: &pb::StatusResponse, until_ms: u64) -> ExportResult {
-        let (until_ms, mut loss) = (until_ms.max(self.events_since_ms), None);
+        let until_ms = until_ms.max(self.events_since_ms);
+        let mut loss = None;
         let events = events_since(&self.metrics, self.events_since_ms, until_ms).await?;
         if !events.is_empty() {
             let logs = events::logs(measured::cluster_resource(status), &events);
@@ -138,7 +142,8 @@ impl Exporter {
         services: &[pb::Service],
         until_ms: u64,
     ) -> ExportResult {
-        let (until_ms, mut loss) = (until_ms.max(self.rollouts_since_ms), None);
+        let until_ms = until_ms.max(self.rollouts_since_ms);
+        let mut loss = None;
         let finished = rollouts::finished_rollouts(services, &(self.rollouts_since_ms..until_ms));
         if !finished.is_empty() {
             let tasks = fetch_tasks(&self.metrics, &finished).await?;

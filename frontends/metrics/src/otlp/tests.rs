@@ -106,7 +106,8 @@ fn a_rollout_is_one_trace_with_its_tasks() {
     let lines = spans.iter().map(|span| {
         let number = |id: &[u8]| id.iter().fold(0_u64, |sum, byte| (sum << 8) | u64::from(*byte));
         let ms = |ns: u64| ns / 1_000_000;
-        let (id, parent) = (number(&span.id), number(&span.parent));
+        let id = number(&span.id);
+        let parent = number(&span.parent);
         format!("{id} in {parent}: {}, {} to {}\n", span.name, ms(span.start_ns), ms(span.end_ns))
     });
     expect![[r#"
@@ -130,7 +131,8 @@ fn a_rollout_is_one_trace_with_its_tasks() {
 
 #[test]
 fn a_failure_is_reported_while_it_lasts_and_a_loss_for_an_hour() {
-    let (mut health, start) = (RecentLosses::default(), tokio::time::Instant::now());
+    let mut health = RecentLosses::default();
+    let start = tokio::time::Instant::now();
     let mut record = |outcomes, at| Vec::from_iter(health.record(outcomes, at));
     let failure = || Err(anyhow::anyhow!("401"));
     assert_eq!(record(vec![failure(), failure(), Ok(Some("dropped".into()))], start), ["401", "dropped"]);

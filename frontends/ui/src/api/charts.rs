@@ -91,7 +91,9 @@ async fn render(api: &Api, params: &Params) -> Result<String> {
         nodes.truncate(NODES_MAX);
     }
     let day = params.day != 0;
-    let (mut timeline, mut cores, mut bytes) = (Timeline::new(now_ms(), day), 0.0, 0.0);
+    let mut timeline = Timeline::new(now_ms(), day);
+    let mut cores = 0.0;
+    let mut bytes = 0.0;
     if !nodes.is_empty() {
         let request = pb::UseRequest { history: true, traffic: true, day, ..Default::default() };
         for (id, usage) in fetch_node_usage(&mut api.client(), nodes, request).await {
@@ -99,7 +101,8 @@ async fn render(api: &Api, params: &Params) -> Result<String> {
             match usage.r#use {
                 Some(used) => {
                     timeline.add(&used, &scope);
-                    (cores, bytes) = (cores + node.nano_cpus as f64 / 1e9, bytes + node.memory_bytes as f64);
+                    cores += node.nano_cpus as f64 / 1e9;
+                    bytes += node.memory_bytes as f64;
                 }
                 None => notes.push(format!("No data from {}: {}", node.name, usage.problem)),
             }
@@ -137,15 +140,16 @@ async fn render(api: &Api, params: &Params) -> Result<String> {
     let deployments = scope.deployments.iter().filter(|(at_ms, _)| *at_ms >= timeline.from_ms);
     let deployments =
         Vec::from_iter(deployments.map(|(at_ms, label)| json!({ "at_ms": at_ms, "label": label })));
-    let (from_ms, to_ms) = (timeline.from_ms, now_ms());
+    let from_ms = timeline.from_ms;
+    let to_ms = now_ms();
     Ok(to_json(
         &json!({ "from_ms": from_ms, "to_ms": to_ms, "charts": charts, "deployments": deployments, "notes": notes }),
     ))
 }
 
 async fn find_scope(api: &Api, Params { kind, id, .. }: &Params, snapshot: &Snapshot) -> Result<Scope> {
-    let (mut scope, mut request) =
-        (Scope::default(), pb::ListTasksRequest { brief: true, ..Default::default() });
+    let mut scope = Scope::default();
+    let mut request = pb::ListTasksRequest { brief: true, ..Default::default() };
     let releases = |set: &pb::SetSummary| {
         Vec::from_iter(
             set.releases.iter().map(|it| (it.at_ms, format!("{} release {}", set.owner, it.number))),
@@ -171,7 +175,8 @@ async fn find_scope(api: &Api, Params { kind, id, .. }: &Params, snapshot: &Snap
         }
         Subject::Stack => {
             let stack = find_stack(api.reader(), id).await?;
-            (scope.deployments, request.services) = (releases(&stack), stack.services);
+            scope.deployments = releases(&stack);
+            request.services = stack.services;
         }
         Subject::Service => {
             let service = find_service(api.reader(), id).await?;
@@ -272,12 +277,14 @@ impl TimeStep {
     /// Estimates a latency percentile by interpolating within its histogram bucket, like Prometheus's
     /// `histogram_quantile`.
     fn percentile(&self, percent: f64) -> Option<f64> {
-        let (mut rank, mut lower) = (self.responses()? * percent / 100.0, 0.0);
+        let mut rank = self.responses()? * percent / 100.0;
+        let mut lower = 0.0;
         for (count, upper) in self.latencies.into_iter().zip(LATENCY_BOUNDS_MS.map(f64::from)) {
             if rank <= count {
                 return Some(lower + (upper - lower) * rank / count);
             }
-            (rank, lower) = (rank - count, upper);
+            rank -= count;
+            lower = upper;
         }
         Some(lower)
     }

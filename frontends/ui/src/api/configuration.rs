@@ -12,7 +12,8 @@ use serde_json::json;
 
 impl Detail {
     pub(super) fn add_service_settings(&mut self, service: &Service, networks: &[pb::Network]) {
-        let (task, update) = (&service.spec.task, &service.spec.update);
+        let task = &service.spec.task;
+        let update = &service.spec.update;
         self.add_task_settings(task);
         let networks = networks.iter().filter(|it| task.networks.iter().any(|id| id.to_string() == it.id));
         let networks = networks.map(|it| ("Network", link_by_name(Kind::Network, &it.name)));
@@ -67,7 +68,8 @@ impl Detail {
         }
         let amount =
             |value, format: fn(u64) -> String| text(if value == 0 { "none".into() } else { format(value) });
-        let (reserved, limits) = (task.resources.reservations, task.resources.limits);
+        let reserved = task.resources.reservations;
+        let limits = task.resources.limits;
         let resources = [
             ("CPUs reserved", amount(reserved.nano_cpus, format_cpus)),
             ("CPU limit", amount(limits.nano_cpus, format_cpus)),

@@ -98,13 +98,15 @@ impl ScreenBuilder<'_> {
     }
 
     async fn add_sections(self, kind: Kind, detail: &mut Detail) -> Result<()> {
-        let (Self { api, caller, snapshot, .. }, id) = (self, detail.id.clone());
+        let Self { api, caller, snapshot, .. } = self;
+        let id = detail.id.clone();
         match kind {
             Kind::Stack => self.stack(detail).await?,
             Kind::Volume => self.volume(detail).await?,
             Kind::Cron => self.cron_job(detail).await?,
             Kind::Node => {
-                (detail.charts, detail.why) = (true, true);
+                detail.charts = true;
+                detail.why = true;
                 for (availability, action) in [("active", Action::Activate), ("drain", Action::Drain)] {
                     if snapshot.nodes.get(&id).is_some_and(|node| node.availability != availability) {
                         detail.add_action(action, caller);

@@ -11,7 +11,8 @@ pub(super) fn warnings(places: &[Place]) -> Vec<String> {
         let service = place.name.rsplit_once('.').map_or(place.name.as_str(), |(service, _)| service);
         services.entry(service).or_default().push(place);
     }
-    let (mut outages, mut others) = (Vec::new(), Vec::new());
+    let mut outages = Vec::new();
+    let mut others = Vec::new();
     for (service, slots) in services {
         let lost = Vec::from_iter(slots.iter().filter(|it| !it.before.is_empty() && it.after.is_empty()));
         let Some(first) = lost.first() else { continue };

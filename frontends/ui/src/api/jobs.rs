@@ -19,7 +19,8 @@ pub(super) async fn run(
     lines: mpsc::UnboundedSender<String>,
     with_progress: bool,
 ) -> Result<()> {
-    let (runtime, (mut sender, result)) = (tokio::runtime::Handle::current(), oneshot::channel());
+    let runtime = tokio::runtime::Handle::current();
+    let (mut sender, result) = oneshot::channel();
     let work = move || {
         let writer = || Box::new(LineSender { lines: lines.clone(), line: Vec::new(), written: 0 });
         let err: Box<dyn Write> = if with_progress { writer() } else { Box::new(io::sink()) };

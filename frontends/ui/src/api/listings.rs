@@ -102,7 +102,9 @@ fn services(snapshot: &Snapshot) -> Listing {
 pub(super) const SERVICE_COLUMNS: [&str; 6] = ["Name", "State", "Image", "Stack", "Endpoints", "Update"];
 
 fn format_counts<'a>(services: impl IntoIterator<Item = &'a rswarm_cli::view_model::Service>) -> String {
-    let (mut running, mut unready, mut desired) = (0, 0, 0);
+    let mut running = 0;
+    let mut unready = 0;
+    let mut desired = 0;
     for service in services {
         running += service.running;
         unready += service.unready;

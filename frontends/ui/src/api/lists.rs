@@ -99,7 +99,8 @@ impl Page {
                 .then_with(|| natural_cmp(&a.name, &b.name))
                 .then_with(|| a_id.as_str().cmp(b_id.as_str()))
         };
-        let (total, end) = (tasks.len(), self.offset.saturating_add(self.size()));
+        let total = tasks.len();
+        let end = self.offset.saturating_add(self.size());
         if end < total {
             tasks.select_nth_unstable_by(end, order);
             tasks.truncate(end);
@@ -125,7 +126,8 @@ impl Page {
 pub(super) async fn search(State(api): State<Arc<Api>>, Query(search): Query<Search>) -> Result<Response> {
     let kinds = Kind::visible_to(&api.caller().await?);
     let listings = join_all(kinds.clone().into_iter().map(|kind| api.listing(kind))).await;
-    let (query, mut results) = (search.q.trim(), Vec::new());
+    let query = search.q.trim();
+    let mut results = Vec::new();
     for (kind, listing) in kinds.iter().zip(&listings) {
         let rows = listing.iter().flat_map(|it| &it.rows);
         results.extend(

@@ -107,8 +107,10 @@ impl Request {
 impl Plan {
     async fn prepare(&mut self, api: &Api, request: Request) -> Result<PendingAction> {
         use Action::*;
-        let (action, id, author, client) =
-            (request.action, request.id.clone(), change_author(), &mut api.client());
+        let action = request.action;
+        let id = request.id.clone();
+        let author = change_author();
+        let client = &mut api.client();
         let operation = match action {
             Scale | Restart | RollBack | Promote | Remove => return self.change_service(api, request).await,
             RollBackStack => {
@@ -144,8 +146,10 @@ impl Plan {
 
     async fn change_service(&mut self, api: &Api, request: Request) -> Result<PendingAction> {
         let service = find_service(api.client(), &request.id).await?;
-        let (id, name, mut spec, mut wait) =
-            (service.id.to_string(), &service.spec.name, service.spec.clone(), None);
+        let id = service.id.to_string();
+        let name = &service.spec.name;
+        let mut spec = service.spec.clone();
+        let mut wait = None;
         self.set_object(request.action, name);
         let operation = match request.action {
             // Use a preview instead of a dry run, because an autoscaled service's replica count is not part of its
@@ -233,7 +237,9 @@ impl Plan {
             self.add_diff(diff_config(&before.name, &old_data, data.as_bytes()));
         }
         let payload = client.add_payload(data.into()).await?;
-        let (kind, content, author) = (kind.into(), before.id.to_string(), change_author());
+        let kind = kind.into();
+        let content = before.id.to_string();
+        let author = change_author();
         Ok(What::UpdateContent(pb::UpdateContentRequest {
             kind,
             content,

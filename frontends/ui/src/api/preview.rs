@@ -23,13 +23,16 @@ pub(super) struct Preview {
 
 pub(super) async fn preview(api: &Api, request: &Request) -> Result<Preview> {
     use Action::*;
-    let (action, mut name, mut client) = (request.action, request.id.clone(), api.client());
-    let (mut args, mut state_fingerprint) = (arguments(action.command(), &name), String::new());
+    let action = request.action;
+    let mut name = request.id.clone();
+    let mut client = api.client();
+    let mut args = arguments(action.command(), &name);
+    let mut state_fingerprint = String::new();
     let text = match action {
         Scale | Promote | Pause | Resume => {
             let service = find_service(client, &name).await?;
-            (name, state_fingerprint) =
-                (service.spec.name.clone(), format!("{} {}", service.id, service.revision));
+            name = service.spec.name.clone();
+            state_fingerprint = format!("{} {}", service.id, service.revision);
             args = arguments(action.command(), &name);
             let revision = format!("revision {} ({})", service.revision, image(&service.spec));
             match action {
@@ -109,7 +112,8 @@ pub(super) async fn preview(api: &Api, request: &Request) -> Result<Preview> {
             let policy = client.backup_policies().await?.policies.into_iter().find(|it| it.volume == volume);
             let spec =
                 policy.ok_or_else(|| HttpError::rejected(format!("{name} has no backup policy")))?.spec;
-            (args, state_fingerprint) = (arguments(action.command(), volume), format!("{spec:?}"));
+            args = arguments(action.command(), volume);
+            state_fingerprint = format!("{spec:?}");
             format!("A snapshot is stored in {}.", spec.destinations.join(", "))
         }
         Renew => {

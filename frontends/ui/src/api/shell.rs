@@ -59,8 +59,9 @@ struct Shell {
 
 pub(super) async fn open(State(api): State<Arc<Api>>, body: Bytes) -> Result<Response> {
     let Open { task, command, rows, cols } = serde_json::from_slice(&body).map_err(HttpError::invalid)?;
-    let (session, size, (inputs, from_browser)) =
-        (new_token(), clamp_size(rows, cols), mpsc::channel(QUEUE_LENGTH));
+    let session = new_token();
+    let size = clamp_size(rows, cols);
+    let (inputs, from_browser) = mpsc::channel(QUEUE_LENGTH);
     {
         let mut shells = lock(&api.shells);
         shells.retain(|_, it| !it.is_closed());
@@ -77,7 +78,8 @@ pub(super) async fn open(State(api): State<Arc<Api>>, body: Bytes) -> Result<Res
         script if script.contains(|c| "'\"\\$|&;<>*".contains(c)) => vec!["sh", "-c", script],
         plain => plain.split_whitespace().collect(),
     };
-    let (args, env) = (args.into_iter().map(str::to_owned).collect(), vec!["TERM=xterm-256color".into()]);
+    let args = args.into_iter().map(str::to_owned).collect();
+    let env = vec!["TERM=xterm-256color".into()];
     let exec = pb::ExecStream { args, env, stdin: true, tty: Some(window_size(size)), ..Default::default() };
     let first = What::Open(pb::EnterOpen { task, stream_kind: Some(StreamKind::Exec(exec)) });
     let (to_task, mut queued) = mpsc::channel(QUEUE_LENGTH);
@@ -115,7 +117,8 @@ impl Shell {
     /// Relays input and output, and returns the exit code.
     async fn relay(&mut self, to_browser: &mpsc::Sender<String>) -> Result<i32> {
         let lost = || HttpError::rejected("the connection to the task was lost");
-        let (mut sent_at, mut is_dirty) = (Instant::now(), true);
+        let mut sent_at = Instant::now();
+        let mut is_dirty = true;
         loop {
             // Reserve channel capacity before taking input, so that output keeps flowing while the task is not reading
             // its stdin.
@@ -145,7 +148,8 @@ impl Shell {
                 () = sleep_until(sent_at + if is_dirty { FRAME_INTERVAL } else { KEEPALIVE_INTERVAL }) => {
                     let line = if is_dirty { self.terminal.frame().to_string() } else { String::new() };
                     to_browser.send(line).await.map_err(|_| lost())?;
-                    (sent_at, is_dirty) = (Instant::now(), false);
+                    sent_at = Instant::now();
+                    is_dirty = false;
                 }
             }
         }

@@ -84,7 +84,8 @@ pub(super) async fn plan(api: &Api, request: &Request, plan: &mut Plan) -> Resul
     });
     let (declared, missing, source) = read.await.map_err(anyhow::Error::from)?;
     let mut declared = declared?;
-    (plan.remarks, plan.missing) = (warnings(&declared), missing);
+    plan.remarks = warnings(&declared);
+    plan.missing = missing;
     if !declared.is_valid() || !plan.missing.is_empty() {
         return Ok(None);
     }

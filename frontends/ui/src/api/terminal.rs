@@ -72,7 +72,8 @@ impl Terminal {
     /// Builds the next screen update for the browser, with the rows that have changed since the previous update.
     pub(super) fn frame(&mut self) -> Value {
         let screen = self.parser.screen();
-        let ((rows, columns), mut lines) = (screen.size(), Map::new());
+        let (rows, columns) = screen.size();
+        let mut lines = Map::new();
         self.sent.resize(rows.into(), Value::Null);
         for (row, sent) in (0..).zip(&mut self.sent) {
             let spans = render_row(screen, row);
@@ -122,7 +123,8 @@ fn render_row(screen: &Screen, row: u16) -> Value {
     let spans = cells.chunk_by(|a, b| style(a) == style(b)).map(|cells| {
         let text =
             String::from_iter(cells.iter().map(|it| if it.has_contents() { it.contents() } else { " " }));
-        let (mut span, (colors, flags)) = (json!({ "text": text }), style(cells[0]));
+        let mut span = json!({ "text": text });
+        let (colors, flags) = style(cells[0]);
         for (key, color) in ["fg", "bg"].into_iter().zip(colors) {
             match color {
                 Color::Default => {}
@@ -159,8 +161,9 @@ mod tests {
     fn no_output_or_size_breaks_the_emulator() {
         let parts = "界|界界界界界|a|\u{301}|\r\n|\t|\x08|\x1b7|\x1b8|\x1bM|\x1b[?1049h|\x1b[?1049l|\x1b[?6h|\x1b[2;3r|\x1b[65535@|\x1b[@|\
             \x1b[P|\x1b[3X|\x1b[L|\x1b[9M|\x1b[S|\x1b[T|\x1b[K|\x1b[1J|\x1b[99;99H|\x1b[H|\x1b[D";
-        let (parts, mut terminal, mut seed) =
-            (Vec::from_iter(parts.split('|')), Terminal::new((4, 10)), 1_u32);
+        let parts = Vec::from_iter(parts.split('|'));
+        let mut terminal = Terminal::new((4, 10));
+        let mut seed = 1_u32;
         for _ in 0..20_000 {
             seed = seed.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
             let random = (seed >> 16) as u16;

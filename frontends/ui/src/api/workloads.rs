@@ -22,12 +22,15 @@ const SHELL_CHOICES_MAX: usize = 100;
 impl ScreenBuilder<'_> {
     pub(super) async fn service(self, id: &str) -> Result<Detail> {
         let service = find_service(self.api.reader(), id).await?;
-        let (id, name) = (service.id.to_string(), &service.spec.name);
+        let id = service.id.to_string();
+        let name = &service.spec.name;
         // A new service may not be in the snapshot yet, in which case its row has only a name.
         let view = self.snapshot.services.get(&id);
         let row = view.map_or_else(|| Row::object(Kind::Service, &id, name, []), |it| service_row(&id, it));
         let mut detail = Detail::new(Kind::Service, &SERVICE_COLUMNS, &row);
-        (detail.charts, detail.why, detail.logs) = (true, true, vec![id.clone()]);
+        detail.charts = true;
+        detail.why = true;
+        detail.logs = vec![id.clone()];
         if service.active_canary().is_some() {
             detail.add_action(Action::Promote, self.caller);
         }
@@ -109,7 +112,9 @@ impl ScreenBuilder<'_> {
         let view =
             self.snapshot.tasks.get(&id).cloned().unwrap_or_else(|| Task::new(&task, false, false, false));
         let mut detail = Detail::new(Kind::Task, &TASK_COLUMNS, &task_row(self.snapshot, &id, &view));
-        (detail.charts, detail.why, detail.logs) = (true, true, vec![id.clone()]);
+        detail.charts = true;
+        detail.why = true;
+        detail.logs = vec![id.clone()];
         detail.shell.extend(shell_choice(&id, &view));
         if view.display_status == DisplayStatus::Bad || view.is_past && !view.message.is_empty() {
             let failure = detail.failure.get_or_insert_default();
@@ -122,7 +127,8 @@ impl ScreenBuilder<'_> {
 
     pub(super) async fn stack(self, detail: &mut Detail) -> Result<()> {
         let stack = find_stack(self.api.reader(), &detail.id).await?;
-        (detail.charts, detail.logs) = (true, stack.services.clone());
+        detail.charts = true;
+        detail.logs = stack.services.clone();
         detail.editable = self.caller.can(Permission::WriteStack, &detail.namespace);
         self.add_problems(detail, |it| it.of == "service" && stack.services.contains(&it.name));
         if let Some(failure) = &mut detail.failure {
@@ -134,7 +140,8 @@ impl ScreenBuilder<'_> {
         .await?;
         self.add_related(detail, "Git sync", Kind::Sync, |row| row.links_to(Kind::Stack, &stack.owner))
             .await?;
-        let (mut rows, mut targets) = (Vec::new(), Vec::new());
+        let mut rows = Vec::new();
+        let mut targets = Vec::new();
         for it in stack.releases.iter().rev() {
             let origin =
                 if it.rollback_to == 0 { it.origin.clone() } else { format!("release {}", it.rollback_to) };

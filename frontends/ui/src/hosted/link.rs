@@ -41,7 +41,8 @@ impl LinkOptions {
             BrowserToken { secret: &secret, account: &account }
         )?;
         cx.out.flush()?;
-        let (account_label, minutes) = (account.replacen(':', " ", 1), LINK_LIFETIME.as_secs() / 60);
+        let account_label = account.replacen(':', " ", 1);
+        let minutes = LINK_LIFETIME.as_secs() / 60;
         Ok(writeln!(cx.err, "This link signs in {account_label}. It works once, within {minutes} minutes.")?)
     }
 }

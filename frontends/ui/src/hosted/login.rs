@@ -62,7 +62,8 @@ async fn describe_oidc(State(sessions): Shared, headers: HeaderMap) -> Result<Re
 }
 
 async fn start_oidc(State(sessions): Shared, headers: HeaderMap) -> Result<Response, HttpError> {
-    let (state, nonce_secret) = (generate_secret(), generate_secret());
+    let state = generate_secret();
+    let nonce_secret = generate_secret();
     let request = pb::StartOidcLoginRequest {
         csr_pem: nonce_secret.clone(),
         device: false,

@@ -110,7 +110,8 @@ impl Sessions {
         // Poll on a separate connection, because other users may share the resulting snapshot.
         app.background.spawn(app.feed.live.clone().follow(connect(), Some(audience)));
         app.background.spawn(self.clone().watch_session(browser.clone()));
-        let ((requests, open), router) = (watch::channel(()), app.router.clone());
+        let (requests, open) = watch::channel(());
+        let router = app.router.clone();
         active.push(Session { browser, caller, app, used_at: Instant::now(), requests });
         Ok((router, open))
     }

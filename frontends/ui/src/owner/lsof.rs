@@ -17,7 +17,9 @@ pub(super) async fn find_owner(peer: SocketAddrV4) -> Option<u32> {
 /// Finds the UID of the peer's socket in `lsof -F` output. Each line is a field letter and a value: a process (`p`) is
 /// followed by its user (`u`) and its sockets (`n`).
 fn parse_owner(output: &str, server_pid: u32, peer: &str) -> Option<u32> {
-    let (mut pid, mut uid, mut sockets) = (None, None, Vec::new());
+    let mut pid = None;
+    let mut uid = None;
+    let mut sockets = Vec::new();
     for line in output.lines() {
         match line.split_at_checked(1)? {
             ("p", number) => (pid, uid) = (number.parse().ok(), None),

@@ -70,7 +70,8 @@ impl GitSource<'_> {
         let ids = git(&["rev-parse", revision, &format!("{revision}^{{commit}}")]).await;
         let ids =
             ids.ok().with_context(|| format!("the repository has no commit `{}`", self.url.reference))?;
-        let (commit, checksum) = (ids.lines().last().unwrap_or_default(), self.checksum.to_lowercase());
+        let commit = ids.lines().last().unwrap_or_default();
+        let checksum = self.checksum.to_lowercase();
         ensure!(
             ids.lines().any(|id| id.starts_with(&checksum)),
             "checksum mismatch: expected {checksum}, but the commit is {commit}"
@@ -238,7 +239,8 @@ mod tests {
     #[tokio::test]
     async fn a_checkout_is_verified_and_confined() {
         let temp = tempfile::tempdir().unwrap();
-        let (root, remote) = (temp.path(), temp.path().to_str().unwrap());
+        let root = temp.path();
+        let remote = temp.path().to_str().unwrap();
         fs::write(root.join("a"), "a").unwrap();
         std::os::unix::fs::symlink(root, root.join("out")).unwrap();
         let mut commit = String::new();

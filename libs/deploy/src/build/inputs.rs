@@ -61,7 +61,8 @@ impl Inputs {
         let source =
             if job.context == "-" { Source::Stdin } else { inputs.locate(&job.context, on_fetch).await? };
         let (context, name, text) = run_blocking(move || open_context(source, job.dockerfile)).await?;
-        (inputs.dockerfile_name, inputs.start.dockerfile) = (name, text.into());
+        inputs.dockerfile_name = name;
+        inputs.start.dockerfile = text.into();
         inputs.contexts.insert(String::new(), context);
         for (name, location) in job.contexts {
             let image = location.strip_prefix("docker-image://");

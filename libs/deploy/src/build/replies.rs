@@ -127,7 +127,8 @@ impl ReplyWriter {
 
     fn write_files(mut self, listing: &Listing, paths: &[Bytes]) -> Result<pb::BuildReply> {
         for path in paths {
-            let (mut file, mut is_last) = (listing.open(path)?, false);
+            let mut file = listing.open(path)?;
+            let mut is_last = false;
             while !is_last {
                 let mut data = vec![0; file.limit().min(CHUNK_BYTES as u64) as usize];
                 let count = file.read(&mut data).map_err(|error| read_error(path, &error))?;

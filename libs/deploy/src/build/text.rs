@@ -46,7 +46,8 @@ impl LineBuffer {
 /// Turns `text` into one printable line: drops colors and cursor movements (CSI sequences), and escapes other control
 /// characters.
 pub fn sanitize(text: &str) -> String {
-    let (mut safe, mut chars) = (String::with_capacity(text.len()), text.chars().peekable());
+    let mut safe = String::with_capacity(text.len());
+    let mut chars = text.chars().peekable();
     while let Some(c) = chars.next() {
         match c {
             '\x1b' if chars.next_if_eq(&'[').is_some() => {
@@ -81,7 +82,8 @@ mod tests {
 
     #[test]
     fn a_long_line_is_split_between_characters() {
-        let (text, mut buffer) = ("日".repeat(10_000), LineBuffer::default());
+        let text = "日".repeat(10_000);
+        let mut buffer = LineBuffer::default();
         let lines = buffer.push(format!("{text}\n").as_bytes());
         assert!(lines.len() == 2 && lines.concat() == text);
     }

@@ -37,7 +37,8 @@ impl InputOptions {
         };
         reporter.warn_all(reader.warnings.into_iter().map(Warning::Manifest).collect())?;
         for skipped in &self.skip {
-            let ((kind, name), count) = (skipped.split_once('/').unwrap_or((skipped, "*")), documents.len());
+            let (kind, name) = skipped.split_once('/').unwrap_or((skipped, "*"));
+            let count = documents.len();
             documents.retain(|Document { object, .. }| {
                 !(object.kind().eq_ignore_ascii_case(kind) && [object.name(), "*"].contains(&name))
             });

@@ -240,8 +240,8 @@ impl DeployedState {
 
     /// Warnings about files that were written to a parent volume while an existing nested volume was not mounted.
     async fn hidden_file_warnings(&self, client: &mut Client, declared: &Declared) -> Vec<Warning> {
-        let (mut warnings, is_mounted) =
-            (Vec::new(), |volume: &str| self.mounts().any(|(_, it)| mount_source(it) == Some(volume)));
+        let mut warnings = Vec::new();
+        let is_mounted = |volume: &str| self.mounts().any(|(_, it)| mount_source(it) == Some(volume));
         for (path, mounted) in declared.paths.iter().filter(|(_, it)| !is_mounted(&it.name)) {
             for (outer, inside) in mounted.ancestor_volumes.iter().filter(|(outer, _)| is_mounted(outer)) {
                 if let Some(files) =
@@ -300,7 +300,8 @@ pub(super) fn check_aliases(directory: &Path, declared: &Declared) -> Result<Vec
         .paths
         .iter()
         .filter_map(|(path, it)| Some((path, it, directory.join(path).canonicalize().ok()?)));
-    let (resolved_paths, mut warnings) = (resolved_paths.collect::<Vec<_>>(), Vec::new());
+    let resolved_paths = resolved_paths.collect::<Vec<_>>();
+    let mut warnings = Vec::new();
     for (path, _, resolved) in resolved_paths.iter().filter(|(_, mounted, _)| mounted.volume.is_some()) {
         for (other, mounted, ancestor) in resolved_paths.iter().filter(|(other, ..)| other != path) {
             let Ok(subpath) = resolved.strip_prefix(ancestor) else { continue };
@@ -351,7 +352,8 @@ fn replaced_volume_failure(
     (old_volume, subpath): (&str, &Path),
     files: &PathSample,
 ) -> Failure {
-    let (export, local) = (format!("rswarm volume export {old_volume}"), Path::new(path).join(subpath));
+    let export = format!("rswarm volume export {old_volume}");
+    let local = Path::new(path).join(subpath);
     let copy = match (old_volume.contains("_file."), subpath.as_os_str().is_empty()) {
         (false, true) => format!("{export} | rswarm volume import {} -", mounted.name),
         (false, false) => format!("mkdir -p {0} && {export} | tar -xC {0}", local.display()),
@@ -367,8 +369,8 @@ fn missing_files_failure(
     (old_volume, files): (&str, &PathSample),
     copy: &str,
 ) -> Failure {
-    let (volume, files) =
-        (&mounted.name, if files.count == 0 { String::new() } else { format!(": {files}") });
+    let volume = &mounted.name;
+    let files = if files.count == 0 { String::new() } else { format!(": {files}") };
     Failure::general(format!(
         "{path} would become the new volume {volume}, without the files in volume {old_volume}{files}"
     ))

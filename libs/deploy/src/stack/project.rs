@@ -122,7 +122,8 @@ mod tests {
     #[test]
     fn the_nearest_directory_with_a_compose_file_is_used() {
         let directory = tempfile::tempdir().expect("a directory");
-        let (top, below) = (directory.path(), directory.path().join("a/b"));
+        let top = directory.path();
+        let below = directory.path().join("a/b");
         fs::create_dir_all(&below).expect("a directory");
         for name in ["docker-compose.yml", "compose.yml", "docker-compose.override.yml"] {
             fs::write(top.join(name), "").expect("a file");

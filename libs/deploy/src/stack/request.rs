@@ -125,7 +125,8 @@ fn missing_external_failure(
     let absent = external
         .difference(existing)
         .filter(|(kind, _)| ["network", "secret", "config", "volume"].contains(kind));
-    let (mut objects, mut commands) = (Vec::new(), Vec::new());
+    let mut objects = Vec::new();
+    let mut commands = Vec::new();
     for (kind, name) in absent {
         let file = match *kind {
             "network" => String::new(),

@@ -37,7 +37,9 @@ impl ScanResult {
         mount_points: &BTreeMap<String, bool>,
         mut report: impl FnMut(usize, usize),
     ) -> Result<Self> {
-        let (mut scanned, mut listing, mut bytes) = (Self::default(), Vec::new(), 0_u64);
+        let mut scanned = Self::default();
+        let mut listing = Vec::new();
+        let mut bytes = 0_u64;
         scanned.manifest.entries.insert(String::new(), VIRTUAL_DIRECTORY);
         let root = match root.canonicalize() {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
@@ -144,7 +146,8 @@ impl ScanResult {
 /// Whether an existing path, or one of its parent directories, matches the project's ignore patterns.
 pub(super) fn is_ignored(project: &Path, path: &str) -> bool {
     let (Ok(project), Some(path)) = (project.canonicalize(), path.strip_prefix("./")) else { return false };
-    let (full, mut builder) = (project.join(path), WalkBuilder::new(&project));
+    let full = project.join(path);
+    let mut builder = WalkBuilder::new(&project);
     builder.standard_filters(false).parents(true).follow_links(true).add_custom_ignore_filename(IGNORE_FILE);
     let target = full.clone();
     builder

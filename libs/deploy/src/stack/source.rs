@@ -248,7 +248,8 @@ impl ProjectSource {
             if let LocalPath::File { mode, uid, gid } = local
                 && let Some(previous) = deployed.iter().find(|file| file.name == name)
             {
-                (*uid, *gid) = (previous.uid, previous.gid);
+                *uid = previous.uid;
+                *gid = previous.gid;
                 *mode = match (previous.mode & 0o100 != 0, *mode & 0o100 != 0) {
                     (false, true) => previous.mode | ((previous.mode & 0o444) >> 2),
                     (true, false) => previous.mode & !0o111,
@@ -391,7 +392,8 @@ fn load_variables(
         [] => Vec::new(),
         named => named.iter().map(|path| cwd.join(path)).collect(),
     };
-    let (mut variables, mut notes) = (Variables::new(), Vec::new());
+    let mut variables = Variables::new();
+    let mut notes = Vec::new();
     for path in files {
         let make_failure = |reason: &dyn std::fmt::Display| {
             Failure::general(format!("{}: {reason}", display_path(cwd, &path)))

@@ -54,7 +54,8 @@ impl StoredSource {
         if bytes > DeclaredSet::SOURCE_BYTES_MAX || bytes * (2 * variables.len() + 1) > REPARSE_BYTES_MAX {
             return None;
         }
-        let (text, profiles) = (files.remove(main)?, options.profiles.clone());
+        let text = files.remove(main)?;
+        let profiles = options.profiles.clone();
         let mut source = Self { text, files, variables, profiles, ..Self::default() };
         let is_complete = |source: &Self| {
             let replayed = source.read(stack).filter(Declared::is_valid);
@@ -127,7 +128,8 @@ impl StoredSource {
             .contents
             .extend(self.files.iter().map(|(name, text)| (name.clone(), text.clone().into_bytes())));
         files.contents.insert(FILE_NAME.into(), self.text.clone().into_bytes());
-        let (name, profiles) = (Some(stack.to_owned()), self.profiles.clone());
+        let name = Some(stack.to_owned());
+        let profiles = self.profiles.clone();
         (files, Options { files: vec![FILE_NAME.into()], name, profiles, ..Options::default() })
     }
 }
@@ -153,7 +155,8 @@ mod tests {
             files: [("f".into(), "data".into())].into(),
             ..Default::default()
         };
-        let (declared, (files, options)) = (source.read("shop").unwrap(), source.inputs("shop"));
+        let declared = source.read("shop").unwrap();
+        let (files, options) = source.inputs("shop");
         assert!(declared.is_valid(), "{:?}", declared.diagnostics);
         serde_json::from_slice(
             &StoredSource::capture("shop", &files, &options, &declared)?.encode(&declared)?,

@@ -115,7 +115,8 @@ impl Uploader<'_> {
     /// Carries over Git-ignored files that were uploaded from another checkout. Only read-only mounts need this,
     /// because volumes keep such files anyway.
     fn keep_untracked(&mut self, path: &str, manifest: &mut Manifest, previous: &Manifest) -> Result<()> {
-        let (merged, mut kept) = (manifest.merge_over(previous), PathSample::default());
+        let merged = manifest.merge_over(previous);
+        let mut kept = PathSample::default();
         let files = merged.entries.iter().filter(|(_, entry)| entry.content != Content::Directory);
         files
             .filter(|(name, entry)| manifest.entries.get(*name) != Some(entry))
@@ -141,7 +142,8 @@ impl Uploader<'_> {
         }
         let local = &local;
         let key = (mounted.volume.clone().unwrap_or_default(), path.to_owned());
-        let (previous_upload, is_absent) = (self.deployed.uploads.remove(&key), !local.exists());
+        let previous_upload = self.deployed.uploads.remove(&key);
+        let is_absent = !local.exists();
         let has_volume = mounted.volume.is_some();
         ensure!(
             is_absent || local.is_file() == mounted.is_file,
@@ -182,7 +184,8 @@ impl Uploader<'_> {
         {
             scanned.manifest = previous;
         }
-        let (manifest, bytes) = (scanned.manifest.encode(), scanned.manifest.bytes());
+        let manifest = scanned.manifest.encode();
+        let bytes = scanned.manifest.bytes();
         let digest = rswarm_system::manifest::digest(&manifest);
         let mut upload =
             Upload { path: path.to_owned(), digest, bytes, is_file: mounted.is_file, ..Upload::default() };
@@ -301,10 +304,14 @@ impl Uploader<'_> {
     async fn send(&mut self, upload: &Upload, manifest: Vec<u8>, scanned: ScanResult) -> Result<()> {
         let request = pb::UploadManifest { manifest: manifest.into() };
         let missing = self.client.uploads.put_manifest(request).await.into_message()?.missing;
-        let (sizes, path, mut client) = (scanned.manifest.blobs(), &upload.path, self.client.uploads.clone());
+        let sizes = scanned.manifest.blobs();
+        let path = &upload.path;
+        let mut client = self.client.uploads.clone();
         let total: u64 = missing.iter().filter_map(|digest| sizes.get(digest.as_str())).sum();
-        let (sent, (sender, batches)) = (Arc::new(AtomicU64::new(0)), mpsc::channel(4));
-        let (counter, files) = (sent.clone(), scanned.files_by_digest);
+        let sent = Arc::new(AtomicU64::new(0));
+        let (sender, batches) = mpsc::channel(4);
+        let counter = sent.clone();
+        let files = scanned.files_by_digest;
         let reader = tokio::task::spawn_blocking(move || {
             let mut batcher = Batcher::new(|batch: pb::UploadBatch| {
                 counter.fetch_add(

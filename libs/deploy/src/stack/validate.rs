@@ -10,7 +10,8 @@ use std::sync::Arc;
 
 /// Checks that an empty cluster would accept the declared objects, deployed with either `up` or `stack deploy`.
 pub fn validate(name: &str, mut declared: Declared) -> Result<()> {
-    let (mut cluster, mut contents) = (EmptyCluster::new()?, Vec::new());
+    let mut cluster = EmptyCluster::new()?;
+    let mut contents = Vec::new();
     for (kind, name) in &declared.external {
         if let Some(kind) =
             [ContentKind::Secret, ContentKind::Config].into_iter().find(|it| it.word() == *kind)

@@ -27,7 +27,8 @@ pub(super) fn find_stacks(
     let manifests = manifests::find_stacks(root, &directories[0], others.map(PathBuf::as_path), layout);
     check_count(candidates.len() + manifests.len(), layout)?;
 
-    let (mut stacks, mut included) = (Vec::<StackSource>::new(), BTreeSet::new());
+    let mut stacks = Vec::<StackSource>::new();
+    let mut included = BTreeSet::new();
     for (path, main_file) in &candidates {
         if main_file.canonicalize().is_ok_and(|file| file.starts_with(path) && included.contains(&file)) {
             continue;

@@ -31,7 +31,8 @@ impl Backend for Posix {
 
     fn find(root: &OwnedFd, path: &Path, flags: OFlags) -> Result<DirectoryEntry> {
         let mut pending = reversed_components(path.as_os_str().as_bytes());
-        let (mut ancestors, mut symlinks) = (Vec::new(), 0);
+        let mut ancestors = Vec::new();
+        let mut symlinks = 0;
         while let Some(name) = pending.pop() {
             if name == b".." {
                 ancestors.pop();

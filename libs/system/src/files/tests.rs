@@ -55,7 +55,8 @@ fn tree() -> tempfile::TempDir {
 
 fn copied_files_are_named_as_by_cp<B: Backend>() {
     let from = tree();
-    let (file, tree) = (packed::<B>(from.path(), "/src/file"), packed::<B>(from.path(), "/src"));
+    let file = packed::<B>(from.path(), "/src/file");
+    let tree = packed::<B>(from.path(), "/src");
     let to = tempfile::tempdir().unwrap();
     let there = |path: &str| to.path().join(path);
     fs::create_dir(there("dir")).unwrap();
@@ -83,8 +84,10 @@ fn copied_files_are_named_as_by_cp<B: Backend>() {
 }
 
 fn the_content_of_a_directory_can_be_packed_without_its_name<B: Backend>() {
-    let (from, to) = (tree(), tempfile::tempdir().unwrap());
-    let (root, mut bytes) = (open_directory(from.path()).unwrap().into(), Vec::new());
+    let from = tree();
+    let to = tempfile::tempdir().unwrap();
+    let root = open_directory(from.path()).unwrap().into();
+    let mut bytes = Vec::new();
     pack_with::<B>(&root, Path::new("/src"), Path::new("."), true, &mut bytes).unwrap();
     put::<B>(to.path(), "/", &Target::default(), &bytes).unwrap();
     assert_eq!(fs::read_to_string(to.path().join("file")).unwrap(), "one");
@@ -107,7 +110,8 @@ fn a_copied_root_keeps_the_names_of_the_files_in_it<B: Backend>() {
 }
 
 fn neither_symlinks_nor_paths_escape_the_root<B: Backend>() {
-    let (outside, to) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let outside = tempfile::tempdir().unwrap();
+    let to = tempfile::tempdir().unwrap();
     fs::write(outside.path().join("secret"), "secret").unwrap();
     symlink(outside.path(), to.path().join("out")).unwrap();
     symlink("../../../../../../..", to.path().join("up")).unwrap();
@@ -164,7 +168,8 @@ fn a_corrupt_archive_fails_without_panicking<B: Backend>() {
 }
 
 fn an_interrupted_copy_leaves_the_old_file<B: Backend>() {
-    let (from, to) = (tree(), tempfile::tempdir().unwrap());
+    let from = tree();
+    let to = tempfile::tempdir().unwrap();
     fs::write(to.path().join("file"), "old").unwrap();
     let archive = packed::<B>(from.path(), "/src/deep/file");
     put::<B>(to.path(), "/file", &named("file"), &archive[..50_000]).unwrap_err();

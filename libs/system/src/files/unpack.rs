@@ -205,7 +205,8 @@ impl Destination {
         }
         let mode = Mode::from_raw_mode(entry.mode as RawMode & if archive { 0o7777 } else { 0o777 });
         let to_host = |id: u32| self.ids.filter(|_| archive).map_or(Ok(id), |ids| ids.host_id(id));
-        let (uid, gid) = (Some(Uid::from_raw(to_host(entry.uid)?)), Some(Gid::from_raw(to_host(entry.gid)?)));
+        let uid = Some(Uid::from_raw(to_host(entry.uid)?));
+        let gid = Some(Gid::from_raw(to_host(entry.gid)?));
         match entry.kind {
             Kind::File => write_atomically::<B>(&parent, name, |mut file| {
                 io::copy(data, &mut file)?;

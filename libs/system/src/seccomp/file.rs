@@ -83,7 +83,8 @@ impl Entry {
         let first_name = names.first().cloned().unwrap_or_default();
         let rule_error = |reason: String| format!("the rule for {first_name}: {reason}");
         let verdict = parse_action(&self.action, self.errno_ret).map_err(rule_error)?;
-        let (includes, excludes) = (self.includes.unwrap_or_default(), self.excludes.unwrap_or_default());
+        let includes = self.includes.unwrap_or_default();
+        let excludes = self.excludes.unwrap_or_default();
         let applies =
             includes.arches.is_none_or(|list| list.is_empty() || list.iter().any(|at| at == NATIVE_NAME))
                 && !excludes.arches.is_some_and(|list| list.iter().any(|at| at == NATIVE_NAME))

@@ -101,7 +101,8 @@ impl Program {
     /// Emits code that jumps to `on_true` if `condition` holds, and to `on_false` otherwise.
     pub fn emit_condition(&mut self, condition: &Condition, on_true: Label, on_false: Label) -> Label {
         let offset = ARGUMENTS_OFFSET + 8 * u32::from(condition.index);
-        let (low, high) = (condition.value as u32, (condition.value >> 32) as u32);
+        let low = condition.value as u32;
+        let high = (condition.value >> 32) as u32;
         let mut ordered = |code: u16, on_true: Label, on_false: Label| {
             let lower = self.emit_conditional_jump(code, low, on_true, on_false);
             let lower = self.load(offset, lower);
@@ -136,7 +137,8 @@ impl Program {
     ) -> Label {
         let mut next = on_true;
         for (offset, shift) in [(offset, 0), (offset + 4, 32)] {
-            let (mask, value) = ((mask >> shift) as u32, (value >> shift) as u32);
+            let mask = (mask >> shift) as u32;
+            let value = (value >> shift) as u32;
             if mask == 0 && value == 0 {
                 continue;
             }
@@ -175,7 +177,8 @@ impl Program {
         // Leave a margin: an extra jump for `on_true` would move `on_false` one instruction further away.
         let on_false = if self.distance(on_false) < 255 { on_false } else { self.emit_jump(on_false) };
         let on_true = if self.distance(on_true) < 256 { on_true } else { self.emit_jump(on_true) };
-        let (jt, jf) = (self.distance(on_true) as u8, self.distance(on_false) as u8);
+        let jt = self.distance(on_true) as u8;
+        let jf = self.distance(on_false) as u8;
         self.write(code, jt, jf, k)
     }
 }
@@ -191,7 +194,8 @@ pub enum Target {
 /// Evaluates a filter for a system call as the kernel would, and returns the verdict.
 #[cfg(test)]
 pub fn run(filter: &[sock_filter], (architecture, number): (u32, u32), arguments: [u64; 6]) -> u32 {
-    let (mut at, mut loaded) = (0, 0);
+    let mut at = 0;
+    let mut loaded = 0;
     loop {
         let sock_filter { code, jt, jf, k } = filter[at];
         at += 1;
@@ -245,7 +249,8 @@ mod tests {
         for (comparison, holds) in comparisons {
             for (value, given) in values.iter().flat_map(|value| values.map(|given| (*value, given))) {
                 let mut program = Program::default();
-                let (yes, no) = (program.emit_return(1), program.emit_return(0));
+                let yes = program.emit_return(1);
+                let no = program.emit_return(0);
                 program.emit_condition(&Condition { index: 2, comparison, value }, yes, no);
                 let verdict = run(&program.finish(), (0, 0), [9, 9, given, 9, 9, 9]);
                 assert_eq!(verdict == 1, holds(given, value), "{given} {comparison:?} {value}");

@@ -45,7 +45,8 @@ impl Team {
 #[test]
 fn a_link_works_once_briefly_and_only_for_its_user() {
     let mut team = Team::with_ui();
-    let (ann, bob) = (team.user("ann", Viewer, "shop"), team.user("bob", Admin, "shop"));
+    let ann = team.user("ann", Viewer, "shop");
+    let bob = team.user("bob", Admin, "shop");
     assert!(team.link(&bob, "user:ann").is_err());
     let [link, late] = [&ann, &Caller::root().identity].map(|actor| team.link(actor, "user:ann").unwrap());
     assert!(team.browse("user:bob", &link).is_err());

@@ -8,7 +8,8 @@ use rswarm_control::{reconcile::backups, reconcile::volumes, rules::images};
 
 #[test]
 fn the_next_run_gets_a_new_version_and_no_finished_run_executes_again() {
-    let (mut world, mut reader) = (cluster(), template("done"));
+    let mut world = cluster();
+    let mut reader = template("done");
     contents::put(&mut world, "token", "one").expect("it is valid");
     Arc::make_mut(&mut reader.task).containers[0]
         .options
@@ -51,7 +52,8 @@ fn a_cron_job_keeps_its_network_and_image_but_finished_runs_do_not() {
 
 #[test]
 fn runs_stay_with_their_data_even_if_none_is_kept() {
-    let (target, scope) = ("/data".to_owned(), VolumeScope::Auto);
+    let target = "/data".to_owned();
+    let scope = VolumeScope::Auto;
     for mount in [
         Mount::Bind {
             source: "/srv/data".into(),
@@ -128,7 +130,8 @@ fn a_scheduled_backup_waits_a_limited_time_for_a_run_that_is_due_with_it() {
         cluster_with(on(MINUTELY), described(&["service", "job", "volume=data"], template("demo")));
     run_until(&mut world, 17 * MINUTE + 5);
     exit(&mut world, 0);
-    let (schedule, destinations) = (on(MINUTELY).schedule, vec!["node:m1".into()]);
+    let schedule = on(MINUTELY).schedule;
+    let destinations = vec!["node:m1".into()];
     let action = BackupAction::Set(Box::new(BackupSpec { schedule, destinations, ..BackupSpec::default() }));
     let now = WallTime(world.now.0);
     submit(&mut world, &Request::ChangeBackup { volume: "data".into(), action, now }).expect("it is valid");

@@ -7,7 +7,8 @@ use rswarm_control::{Change, Heartbeats, Proposal, State, leader::cron, level, t
 /// Stores the times that an earlier leader has computed.
 fn set_times(world: &mut World, name: &str, anchor: u64, next: u64) {
     let job = world.state.cron_job(name).expect("it exists").clone();
-    let (anchor, next) = (WallTime(anchor * 1000), Some(WallTime(next * 1000)));
+    let anchor = WallTime(anchor * 1000);
+    let next = Some(WallTime(next * 1000));
     let change = Change::AdvanceCronJob {
         name: name.into(),
         version: job.version,
@@ -27,7 +28,9 @@ fn reconcile(state: &mut State, now: Timestamp) -> Proposal {
 
 /// Restores the current state, and returns what `restore` says about cron jobs.
 fn restore_at(world: &mut World, now: Timestamp) -> String {
-    let (hostname, addr, availability) = ("fresh".into(), "10.9.1.1:2377".into(), Availability::Active);
+    let hostname = "fresh".into();
+    let addr = "10.9.1.1:2377".into();
+    let availability = Availability::Active;
     let node = BootstrapNode {
         hostname,
         addr,

@@ -131,7 +131,8 @@ fn hooks_do_not_run_in_a_service_with_host_access() {
 
 #[test]
 fn an_exception_allows_one_kind_in_one_namespace() {
-    let (mut world, caller) = (cluster(), Caller::user("eve", AccessRole::Editor, "*"));
+    let mut world = cluster();
+    let caller = Caller::user("eve", AccessRole::Editor, "*");
     for allowed in HostAccess::ALL {
         assert!(escapes().any(|(kind, _)| kind == *allowed), "{allowed} has no test");
         change_shop(&mut world, |shop| shop.host_access = [allowed.to_string()].into());

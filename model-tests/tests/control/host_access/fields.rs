@@ -19,7 +19,8 @@ fn every_struct_in_a_spec_is_classified() {
         declared.insert(words[2], words);
     }
     let table = include_str!("../../../../control/src/admission/host_access/fields.rs");
-    let (mut seen, mut queue) = (BTreeSet::new(), vec!["DeclaredSet"]);
+    let mut seen = BTreeSet::new();
+    let mut queue = vec!["DeclaredSet"];
     while let Some(name) = queue.pop() {
         // `Node`, `Stop` and `Volume` appear in specs only as the names of variants.
         let Some(words) =

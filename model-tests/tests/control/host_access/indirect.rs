@@ -26,7 +26,8 @@ fn a_more_privileged_service_and_its_files_are_protected() {
     for privilege in
         ["privileged", "bind=/var/run/docker.sock label=rswarm.api=admin", "label=rswarm.dns=/hook"]
     {
-        let (mut world, settings) = (cluster(), format!("{privilege} volume=data secret=key"));
+        let mut world = cluster();
+        let settings = format!("{privilege} volume=data secret=key");
         let [old, new] = ["old", "new"].map(|text| payload(&mut world, &editor(), text));
         submit(&mut world, &editor(), &secret("shop/key", "a", old)).unwrap();
         world.submit(&create("shop/agent", &settings)).unwrap();
@@ -114,7 +115,8 @@ fn a_volume_that_has_options_on_a_node_is_rejected_by_the_leader_or_the_node() {
 
 #[test]
 fn the_clusters_own_secrets_are_not_those_of_the_default_namespace() {
-    let (mut world, caller) = (cluster(), Caller::user("eve", AccessRole::Editor, "*"));
+    let mut world = cluster();
+    let caller = Caller::user("eve", AccessRole::Editor, "*");
     let own = payload(&mut world, &caller, "own");
     for (name, label) in
         [("rswarm.internal-ca", "a"), ("account", "rswarm.acme.account"), ("dns", "rswarm.dns")]
@@ -151,7 +153,8 @@ fn an_editor_cannot_choose_the_server_of_a_backup() {
 
 #[test]
 fn a_socket_never_exceeds_its_deployer() {
-    let (mut world, of_default) = (cluster(), Caller::user("dan", AccessRole::Editor, "default"));
+    let mut world = cluster();
+    let of_default = Caller::user("dan", AccessRole::Editor, "default");
     for label in ["api=admin", "api.namespaces=*", "api.namespaces=shop,blog"] {
         for place in ["label", "container-label"] {
             assert_denied(

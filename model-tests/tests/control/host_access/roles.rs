@@ -71,7 +71,8 @@ fn a_write_needs_its_role_in_its_namespace_even_if_it_changes_nothing() {
 #[test]
 fn a_retry_is_authorized_again() {
     let mut world = cluster();
-    let (id, request) = (Some("1".repeat(32).parse::<RequestId>().unwrap()), create("shop/web", ""));
+    let id = Some("1".repeat(32).parse::<RequestId>().unwrap());
+    let request = create("shop/web", "");
     let (changes, response) = admit_as(&world.state, &editor(), id, &request, world.now).unwrap();
     world.commit(changes).unwrap();
     let retry = |caller: Caller, request: &Request| admit_as(&world.state, &caller, id, request, world.now);

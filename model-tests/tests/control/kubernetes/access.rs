@@ -13,7 +13,8 @@ fn an_admin_approves_an_editors_workload_only_by_supplying_all_of_it() {
     let privileged = |pod: &str| {
         deployment("web", &pod.replace("image: app", "image: app, securityContext: {privileged: true}"))
     };
-    let (mut cluster, web) = (Cluster::new(), privileged(CONSUMER));
+    let mut cluster = Cluster::new();
+    let web = privileged(CONSUMER);
     cluster.write_as(&user(AccessRole::Editor), api(&web)).unwrap();
     for (old, new) in [("image: app", "image: new"), ("replicas: 2", "replicas: 3"), ("/conf", "/etc")] {
         cluster.write(api(&web.replace(old, new)));
@@ -109,7 +110,8 @@ fn viewers_do_not_read_the_headers_of_probes_and_hooks() {
 
 #[test]
 fn only_a_cluster_admin_attaches_a_workload_to_the_cluster_network() {
-    let (mut cluster, editor) = (Cluster::new(), user(AccessRole::Editor));
+    let mut cluster = Cluster::new();
+    let editor = user(AccessRole::Editor);
     let shared = deployment("web", PLAIN) + &object("v1", "Pod", "once", &format!("spec: {{{PLAIN}}}"));
     cluster.write(stack(&shared));
     let own = deployment("own", PLAIN);
@@ -117,7 +119,8 @@ fn only_a_cluster_admin_attaches_a_workload_to_the_cluster_network() {
     cluster.assert_rejects(&editor, api(&joining), "may not join");
     cluster.write_as(&editor, api(&own)).unwrap();
     cluster.assert_rejects(&editor, api(&joining), "may not join");
-    let (spec, networks) = (cluster.service("own").spec.clone(), vec![CLUSTER_NETWORK.into()]);
+    let spec = cluster.service("own").spec.clone();
+    let networks = vec![CLUSTER_NETWORK.into()];
     let native = Request::UpdateService { service: "own".into(), version: None, spec, networks };
     assert!(
         admit_as(&cluster.state, &editor, None, &native, NOW)

@@ -5,7 +5,8 @@ use rswarm_control::model::DeclaredSet;
 
 #[test]
 fn a_workload_waits_for_its_config_map_and_survives_its_deletion() {
-    let (mut cluster, web) = (Cluster::new(), deployment("web", CONSUMER));
+    let mut cluster = Cluster::new();
+    let web = deployment("web", CONSUMER);
     let blocked =
         |cluster: &Cluster| cluster.state.manifest("default", "Deployment", "web").unwrap().blocked.clone();
     cluster.assert_rejects(&Caller::root(), stack(&web), "conf");
@@ -29,7 +30,8 @@ fn an_admins_write_does_not_deploy_an_editors_privileged_workload() {
 
 #[test]
 fn new_values_and_a_new_template_share_one_rollout() {
-    let (mut cluster, web) = (Cluster::new(), deployment("web", CONSUMER));
+    let mut cluster = Cluster::new();
+    let web = deployment("web", CONSUMER);
     let deferred = |yaml: &str| Write { may_defer: true, ..api(yaml) };
     let later = Write { namespace: "default".into(), ..Write::default() };
     for (write, text, revision) in [
@@ -47,7 +49,8 @@ fn new_values_and_a_new_template_share_one_rollout() {
 
 #[test]
 fn a_placeholder_keeps_only_its_own_value() {
-    let (mut cluster, write) = (Cluster::new(), api(&secret("db", "one")));
+    let mut cluster = Cluster::new();
+    let write = api(&secret("db", "one"));
     cluster.write(write.clone());
     let mut read = cluster.read(&Caller::root(), "Secret", "db");
     assert!(!cluster.write(Write { objects: vec![(read.clone(), None)], ..write.clone() }));
@@ -118,7 +121,8 @@ fn consumers_are_unobserved_until_any_leader_rolls_out_the_deferred_values() {
 
 #[test]
 fn a_replica_set_counts_its_ready_pods_while_their_update_waits() {
-    let (mut cluster, mut heartbeats) = (Cluster::new(), Heartbeats::new(NOW));
+    let mut cluster = Cluster::new();
+    let mut heartbeats = Heartbeats::new(NOW);
     cluster.write(api(&(config_map("one") + &deployment("web", CONSUMER))));
     heartbeats.record_heartbeat(cluster.state.nodes().next().unwrap().id, NOW);
     cluster.commit(rswarm_control::tick(&cluster.state, &heartbeats, NOW).changes);

@@ -60,7 +60,8 @@ impl Cluster {
     /// What `kubectl diff` compares for a write of one object.
     fn diff(&self, write: Write) -> [Object; 2] {
         let key = ObjectKey { namespace: "default".into(), ..write.objects[0].0.key() };
-        let (current, mut after) = (self.get(&key.kind, &key.name), self.clone());
+        let current = self.get(&key.kind, &key.name);
+        let mut after = self.clone();
         after.write(write);
         let result = dry_run_result(written_object(&self.state, &after.state, &key).unwrap(), &current);
         [current, result].map(|mut it| {
@@ -104,7 +105,8 @@ fn a_field_is_shared_by_equal_values_and_taken_only_by_force() {
 #[test]
 fn list_items_have_their_own_owners() {
     let sidecar = PLAIN.replace("}]}]", "}]}, {name: proxy, image: proxy}]");
-    let (mut cluster, web) = (Cluster::new(), deployment("web", &sidecar));
+    let mut cluster = Cluster::new();
+    let web = deployment("web", &sidecar);
     cluster.write(apply("helm", &web));
     let containers =
         json!([{"name": "app", "env": [{"name": "DEBUG", "value": "1"}]}, {"name": "proxy", "image": "new"}]);
@@ -126,7 +128,8 @@ fn list_items_have_their_own_owners() {
 
 #[test]
 fn applying_a_zero_value_conflicts_with_the_owner_of_the_field() {
-    let (mut cluster, web) = (Cluster::new(), deployment("web", PLAIN));
+    let mut cluster = Cluster::new();
+    let web = deployment("web", PLAIN);
     cluster.write(apply("helm", &web));
     cluster.patch("kubectl-edit", "Deployment", "web", json!({"spec": {"minReadySeconds": 5}}));
     let zero = web.replace("replicas: 2", "replicas: 2, minReadySeconds: 0");
@@ -138,7 +141,8 @@ fn applying_a_zero_value_conflicts_with_the_owner_of_the_field() {
 
 #[test]
 fn defaults_and_derived_fields_never_get_in_the_way() {
-    let (mut cluster, web) = (Cluster::new(), deployment("web", PLAIN));
+    let mut cluster = Cluster::new();
+    let web = deployment("web", PLAIN);
     let probed = web.replace("image: app", "image: app, livenessProbe: {tcpSocket: {port: 80}}");
     cluster.write(apply("helm", &probed.replace("replicas: 2, ", "")));
     cluster.patch("kubectl-label", "Deployment", "web", json!({"metadata": {"labels": {"a": "b"}}}));
@@ -183,7 +187,8 @@ fn an_object_without_managers_keeps_its_fields() {
 
 #[test]
 fn kubectl_takes_over_the_fields_of_client_side_apply() {
-    let (mut cluster, mut secret) = (Cluster::new(), parse(&secret_with("a: x, b: x, c: x")));
+    let mut cluster = Cluster::new();
+    let mut secret = parse(&secret_with("a: x, b: x, c: x"));
     let copy = secret.0.to_string();
     secret.0["metadata"]["annotations"] = json!({"kubectl.kubernetes.io/last-applied-configuration": copy});
     cluster.write(update("kubectl-client-side-apply", secret));

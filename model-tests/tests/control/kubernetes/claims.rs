@@ -218,7 +218,8 @@ fn a_new_volume_is_bound_only_if_the_next_pod_would_mount_it() {
 
 #[test]
 fn a_persistent_volume_has_one_claim_until_an_admin_frees_it() {
-    let (named, editor) = (claim("volumeName: a"), user(AccessRole::Editor));
+    let named = claim("volumeName: a");
+    let editor = user(AccessRole::Editor);
     let mut cluster = Cluster::with_data(api(&volume("a", "1Gi")), &[]);
     let phases = |cluster: &Cluster| [VOLUME, CLAIM].map(|kind| cluster.column(kind, "status.phase"));
     cluster.write_as(&editor, api(&named)).unwrap();

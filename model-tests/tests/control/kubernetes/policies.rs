@@ -132,7 +132,8 @@ fn each_standard_rejects_the_fields_that_it_forbids() {
 
 #[test]
 fn labels_select_the_mode_and_the_version() {
-    let (mut cluster, web) = (Cluster::new(), api(&deployment("web", &HARDENED.replace("[ALL]", "[KILL]"))));
+    let mut cluster = Cluster::new();
+    let web = api(&deployment("web", &HARDENED.replace("[ALL]", "[KILL]")));
     for label in ["enforce: strict", "enforce-version: '1.30'", "enforced: baseline"] {
         cluster.assert_rejects(&Caller::root(), labeled(label), "pod-security.kubernetes.io/enforce");
     }
@@ -145,7 +146,8 @@ fn labels_select_the_mode_and_the_version() {
 
 #[test]
 fn a_new_label_stops_no_workload_but_lets_none_start_or_grow() {
-    let (mut cluster, web) = (Cluster::new(), deployment("web", PLAIN));
+    let mut cluster = Cluster::new();
+    let web = deployment("web", PLAIN);
     cluster.write(api(&(web.clone() + &deployment("waiting", CONSUMER))));
     assert!(cluster.diagnostics(labeled("enforce: restricted")).contains("keeps running"));
     cluster.write(labeled("enforce: restricted"));

@@ -95,7 +95,8 @@ fn two_services_swap_their_workloads_in_one_release() {
     let mut running = Running::new(&config_map("unused"));
     running.cluster.write(release("app: blue", "app: green"));
     running.pass(1);
-    let (first, tasks) = (addresses(&running), running.live());
+    let first = addresses(&running);
+    let tasks = running.live();
     let mut sides = [("app: blue", "blue:8080"), ("app: green", "green:9090")];
     for revision in 1..=2 {
         sides.reverse();

@@ -6,7 +6,8 @@ use super::*;
 fn a_hundred_objects_are_applied_in_any_order_and_only_once() {
     let mut yaml: String = (0..98).map(|at| deployment(&format!("web{at}"), CONSUMER)).collect();
     yaml += &[config_map("one"), object("v1", "Namespace", "team", "spec: {}")].concat();
-    let (mut cluster, write) = (Cluster::new(), Write { namespace: "team".into(), ..stack(&yaml) });
+    let mut cluster = Cluster::new();
+    let write = Write { namespace: "team".into(), ..stack(&yaml) };
     assert!(cluster.write(write.clone()) && !cluster.write(write));
     assert_eq!((cluster.mounted("team/web97").as_str(), cluster.state.releases().count()), ("one", 1));
 }

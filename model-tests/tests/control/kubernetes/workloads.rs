@@ -192,7 +192,8 @@ fn on_delete_updates_only_the_pods_that_are_deleted() {
     for (kind, replicas, count) in [("StatefulSet", "replicas: 3, ", 3), ("DaemonSet", "", 1)] {
         let strategy = format!("{replicas}updateStrategy: {{type: OnDelete}}");
         let old = deployment("db", PLAIN).replace("Deployment", kind).replace("replicas: 2", &strategy);
-        let (mut running, new) = (Running::new(&old), old.replace("image: app", "image: new"));
+        let mut running = Running::new(&old);
+        let new = old.replace("image: app", "image: new");
         let updated = |running: &Running| {
             assert_eq!(running.live().len(), count);
             running.live().iter().filter(|it| it.spec.containers[0].image == "new").count()
@@ -248,8 +249,8 @@ fn a_pod_whose_image_cannot_be_pulled_appears_beside_the_old_ones() {
         running.cluster.tick();
         assert_eq!(reasons(&running), ["", "", starting]);
         let mut report = running.report_of(&running.live()[2], Observed::Rejected);
-        (report.error, report.reason) =
-            ("no such image".into(), Some(rswarm_control::model::TaskReason::PullFailed));
+        report.error = "no such image".into();
+        report.reason = Some(rswarm_control::model::TaskReason::PullFailed);
         running.cluster.commit(vec![Change::Report(report)]);
         running.cluster.tick();
         assert_eq!(reasons(&running), ["", "", failed]);

@@ -5,7 +5,8 @@ use rswarm_control::admission::{RequestResult, SyncAction};
 use rswarm_control::model::SyncSpec;
 
 pub(super) fn port(published: u16) -> PortSpec {
-    let (protocol, mode) = (Protocol::Tcp, PortMode::Ingress);
+    let protocol = Protocol::Tcp;
+    let mode = PortMode::Ingress;
     PortSpec { published: Some(published), target: 80, protocol, mode, proxy_protocol: false, host_ip: None }
 }
 

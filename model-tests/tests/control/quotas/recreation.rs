@@ -17,7 +17,8 @@ fn a_namespace_does_not_inherit_events_or_node_backups() {
     assert!(created_at > before);
     configure(&mut world, |it| (it.created_index, it.created_at) = (0, before));
 
-    let (ann, root) = (Caller::user("ann", AccessRole::Admin, "shop"), Caller::root());
+    let ann = Caller::user("ann", AccessRole::Admin, "shop");
+    let root = Caller::root();
     let sees_old_events = |caller| {
         unmasked_view(&world.state, caller)
             .events()

@@ -40,7 +40,8 @@ fn a_second_claim_is_rejected_with_both_locations() {
 #[test]
 fn only_admins_add_syncs_and_they_cannot_obtain_the_token() {
     let ops = Ops::empty();
-    let (state, now) = (Arc::new(ops.world.state.clone()), ops.world.now);
+    let state = Arc::new(ops.world.state.clone());
+    let now = ops.world.now;
     let admin = Caller::user("ann", AccessRole::Admin, "default");
     admit_as(&state, &admin, None, &add("new"), now).unwrap();
     for caller in

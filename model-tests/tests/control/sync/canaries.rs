@@ -96,7 +96,8 @@ fn blue_green_follows_the_autoscaled_count() {
         })
     };
     let scale = |ops: &mut Ops, replicas| {
-        let (service, reason) = (ops.web().id, String::new());
+        let service = ops.web().id;
+        let reason = String::new();
         ops.world
             .commit(vec![rswarm_control::Change::SetReplicas {
                 service,

@@ -200,7 +200,8 @@ fn a_rollback_hands_back_what_the_failed_commit_adopted() {
         let mut ops = Ops::new(&[stack("shop", "web=v1")]);
         let settings = Box::new(SyncSpec { prune, ..ops.sync().spec.clone() });
         ops.act(SyncAction::Update { spec: settings, secrets: SyncSecrets::default() });
-        let (key, mut manual) = (ops.key("a"), set("shop", "db=v1"));
+        let key = ops.key("a");
+        let mut manual = set("shop", "db=v1");
         mount(&mut manual, None);
         ops.submit(&Request::CreateContent(key));
         ops.submit(&Request::CreateService { spec: manual.services.remove(0).spec, networks: Vec::new() })

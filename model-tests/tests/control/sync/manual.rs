@@ -46,7 +46,8 @@ fn autoscaling_restarts_undeclared_fields_and_automatic_rollbacks_are_not_drift(
     let policy = AutoscalePolicy { min: 2, max: 8, cpu_percent: 70, ..AutoscalePolicy::default() };
     declared.autoscale.insert("shop_web".into(), policy);
     let mut ops = Ops::new(&[StackSource::new("shop", declared)]);
-    let (service, reason) = (ops.web().id, String::new());
+    let service = ops.web().id;
+    let reason = String::new();
     ops.world
         .commit(vec![Change::SetReplicas { service, version: None, replicas: 8, reason, author: None }])
         .unwrap();
@@ -54,7 +55,8 @@ fn autoscaling_restarts_undeclared_fields_and_automatic_rollbacks_are_not_drift(
         let mut spec = ServiceSpec { mode: ops.web().effective_mode(), ..ops.web().spec.clone() };
         spec.update.failure_action = FailureAction::Rollback;
         let task = Arc::make_mut(&mut spec.task);
-        (task.force, task.containers[0].image) = (1, image.into());
+        task.force = 1;
+        task.containers[0].image = image.into();
         ops.submit(&Request::UpdateService {
             service: "shop_web".into(),
             version: None,
@@ -72,7 +74,8 @@ fn autoscaling_restarts_undeclared_fields_and_automatic_rollbacks_are_not_drift(
 fn a_stack_waits_for_an_external_secret_whose_rotation_is_not_drift() {
     let file = ContentFile { name: "key".into(), ..ContentFile::default() };
     let stacks = [shop_with("v1", |it| Arc::make_mut(&mut it.task).containers[0].options.secrets.push(file))];
-    let (mut ops, kind) = (Ops::new(&stacks), ContentKind::Secret);
+    let mut ops = Ops::new(&stacks);
+    let kind = ContentKind::Secret;
     assert_eq!(ops.sync().stacks["shop"].state, SyncState::Waiting);
     let [payload, next] = [b"a", b"b"].map(|bytes| {
         match ops.world.submit(&Request::AddPayload(RedactedBytes(bytes[..].into()))) {

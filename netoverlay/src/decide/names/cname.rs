@@ -29,7 +29,8 @@ impl CnameChain {
 
     /// The response to the container's query, from the response to [`CnameChain::upstream_query`].
     pub fn response(&self, query_bytes: &[u8], upstream: &[u8], transport: Transport) -> Option<Vec<u8>> {
-        let (request, upstream) = (Message::from_vec(query_bytes).ok()?, Message::from_vec(upstream).ok()?);
+        let request = Message::from_vec(query_bytes).ok()?;
+        let upstream = Message::from_vec(upstream).ok()?;
         let records = self.records(request.queries.first()?).chain(upstream.answers).collect();
         let Resolution::Reply(mut reply) =
             build_response(&request, upstream.metadata.response_code, records, transport)

@@ -87,7 +87,8 @@ mod tests {
 
     #[test]
     fn named_endpoints_resolve_like_kubernetes_services() {
-        let (net, at) = (NetworkId::LOCAL, |last| Ipv4Addr::new(10, 0, 0, last));
+        let net = NetworkId::LOCAL;
+        let at = |last| Ipv4Addr::new(10, 0, 0, last);
         let mapped = |last| NamedEndpoint::Mapped(at(last), [((Protocol::Tcp, 80), 8080)].into());
         let service = |name: &str, vip, tasks: &[u8], named: Vec<(&str, NamedEndpoint)>| Service {
             backends: tasks.iter().copied().map(at).collect(),

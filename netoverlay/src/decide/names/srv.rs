@@ -53,7 +53,8 @@ impl NetworkNames {
         hostnames: &Hostnames<'_>,
     ) -> Vec<SrvRecord> {
         let short = format!(".{name}.{}", owner.namespace);
-        let (full, mut records) = (format!("{short}.svc.cluster.local"), Vec::new());
+        let full = format!("{short}.svc.cluster.local");
+        let mut records = Vec::new();
         // Use port 0 if the endpoint declares no ports, because applications often use such endpoints for peer
         // discovery.
         let no_ports = SrvPorts::from([(String::new(), 0)]);
@@ -131,7 +132,8 @@ mod tests {
 
     #[test]
     fn srv_records_name_the_virtual_ip_or_each_task() {
-        let (net, at) = (NetworkId::LOCAL, |last| Ipv4Addr::new(10, 0, 0, last));
+        let net = NetworkId::LOCAL;
+        let at = |last| Ipv4Addr::new(10, 0, 0, last);
         let srv =
             |name: &str, label: &str, port| (name.to_owned(), SrvPorts::from([(label.to_owned(), port)]));
         let headless = |name: &str| (name.to_owned(), NamedEndpoint::Headless { unready: Vec::new() });

@@ -31,7 +31,8 @@ pub(super) fn matches(name: &str, revision: u32, info: &[u8], packet: &Packet) -
                 1 => &[packet.port],
                 _ => &[SOURCE_PORT, packet.port],
             };
-            let (mut index, mut found) = (0, false);
+            let mut index = 0;
+            let mut found = false;
             while index < usize::from(byte(1)?) {
                 let last = index + usize::from(byte(32 + index)? != 0);
                 let range = read_u16(2 + 2 * index)?..=read_u16(2 + 2 * last)?;

@@ -102,7 +102,8 @@ impl Nft {
 
 fn decode_rule(expressions: &[u8]) -> Vec<Expression> {
     let decoded = attributes(expressions).filter_map(|(_, item)| {
-        let (name, data) = (string_attribute(item, 1), attribute(item, 2).unwrap_or_default());
+        let name = string_attribute(item, 1);
+        let data = attribute(item, 2).unwrap_or_default();
         let has_no_effect = matches!(name.as_str(), "counter" | "log")
             || (name == "target"
                 && matches!(string_attribute(data, 1).as_str(), "LOG" | "NFLOG" | "TCPMSS" | "MARK"));

@@ -128,10 +128,12 @@ impl Reconciler {
         self.render().await;
         let ids = networks.to_vec();
         let attached = sandbox.clone();
-        let (dns, resolver) = (self.stop.child_token(), self.resolver.clone());
+        let dns = self.stop.child_token();
+        let resolver = self.resolver.clone();
         let (dns_ready, served) = oneshot::channel();
         let before = self.sandboxes.remove(&name);
-        let (stop, container) = (dns.clone(), name.clone());
+        let stop = dns.clone();
+        let container = name.clone();
         let dns_startup = self.tracker.spawn(async move {
             if let Some(before) = before {
                 before.dns.cancel();

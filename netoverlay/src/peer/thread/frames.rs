@@ -111,7 +111,8 @@ impl Frames {
             read.len() >= VIRTIO_HEADER_LEN + shape.headers + SEGMENTS_MIN * shape.size
         };
         if let Some(shape) = shape.filter(is_large) {
-            (self.shape, self.misses) = (Some(shape), 0);
+            self.shape = Some(shape);
+            self.misses = 0;
         } else {
             self.misses = self.misses.saturating_add(1);
             self.shape = self.shape.filter(|_| self.misses < MISSES_MAX);
@@ -174,7 +175,8 @@ impl Driver {
         // Flush the earlier packets first, to preserve the packet order.
         self.batch.flush(&self.socket);
         let count = payload.div_ceil(shape.size);
-        let (mut sealed, mut sent) = (0, 0);
+        let mut sealed = 0;
+        let mut sent = 0;
         for (index, frame) in bytes.chunks_exact_mut(stride(shape)).take(count).enumerate() {
             let part = shape.size.min(payload - index * shape.size);
             let frame = &mut frame[..OVERHEAD + shape.headers + part];

@@ -183,7 +183,8 @@ impl Link {
     pub fn should_probe_path(&mut self, now: Instant) -> bool {
         let due = self.needs_mtu_probe && now.duration_since(self.mtu_probed_at) >= MTU_PROBE_INTERVAL;
         if due {
-            (self.mtu_probed_at, self.needs_mtu_probe) = (now, false);
+            self.mtu_probed_at = now;
+            self.needs_mtu_probe = false;
         }
         due
     }

@@ -45,7 +45,8 @@ impl Batch {
             || self.bytes.len() + length > DATAGRAM_MAX
         {
             self.flush(socket);
-            (self.to, self.segment) = (Some(to), length);
+            self.to = Some(to);
+            self.segment = length;
         }
         self.count += 1;
         self.closed = length < self.segment;
@@ -59,7 +60,8 @@ impl Batch {
             socket.send(to, &self.bytes, self.segment);
         }
         self.bytes.clear();
-        (self.count, self.closed) = (0, false);
+        self.count = 0;
+        self.closed = false;
     }
 }
 
@@ -82,7 +84,8 @@ impl Driver {
         let mut link = peer.state.usable_connection().and_then(|handle| self.links.get_mut(&handle));
         let mut packet_max = link.as_mut().and_then(|link| link.packet_max());
         let is_sealed = link.as_mut().is_some_and(|link| link.keys.can_seal(now));
-        let (mut sent, mut is_too_big) = (0, false);
+        let mut sent = 0;
+        let mut is_too_big = false;
         let cut = segment::split(read, |flags, head, payload| {
             let header = datagram::encode_header(flags, network);
             let length = head.len() + payload.len();

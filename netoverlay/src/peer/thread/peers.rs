@@ -79,7 +79,8 @@ impl Driver {
                 Action::Close(handle) => self.close(handle, CODE_REPLACED, b"replaced", now),
                 Action::Adopt(handle) => {
                     if let Some(link) = self.links.get_mut(&handle) {
-                        (link.peer, link.since) = (Slot::try_from(slot).ok(), now);
+                        link.peer = Slot::try_from(slot).ok();
+                        link.since = now;
                     }
                     self.offer_key(handle, now);
                     tracing::debug!(%peer, "overlay connection up");
@@ -165,8 +166,8 @@ impl Driver {
             QuicEvent::ConnectionLost { reason } => {
                 // Dropping the streams' channels makes their senders and receivers report a reset.
                 link.streams.clear();
-                let (from, is_server) =
-                    (link.connection.remote_address(), link.connection.side().is_server());
+                let from = link.connection.remote_address();
+                let is_server = link.connection.side().is_server();
                 if !self.report_closed(handle, classify_error(&reason), now) && is_server {
                     self.record_rejection(from, reason.to_string(), now);
                 }
@@ -278,7 +279,8 @@ impl Driver {
     }
 
     fn dial(&mut self, slot: usize, now: Instant) {
-        let (client, name) = (self.quic.client.clone(), &self.config.server_name);
+        let client = self.quic.client.clone();
+        let name = &self.config.server_name;
         let dialed = match self.endpoint.connect(now, client, self.peers[slot].underlay, name) {
             Ok((handle, connection)) => {
                 self.add_link(handle, connection, now);

@@ -63,7 +63,8 @@ impl Driver {
             tracing::error!("cannot drop the connections from before the restart; leaking their memory");
         }
         let mut restarted = Self::from_parts(config, quic, socket, wake, counters, events, accepted);
-        (restarted.pending, restarted.devices) = (pending, devices);
+        restarted.pending = pending;
+        restarted.devices = devices;
         restarted.peers = peers;
         for slot in 0..restarted.peers.len() {
             restarted.peers[slot].waiting.clear();

@@ -54,7 +54,10 @@ pub(super) fn routes(underlays: [SocketAddr; 2], node: usize) -> Routes {
 pub(super) fn packet(from: usize, payload: &[u8]) -> Vec<u8> {
     let mut packet = vec![0; VIRTIO_HEADER_LEN + 20];
     let inner = &mut packet[VIRTIO_HEADER_LEN..];
-    (inner[0], inner[3], inner[8], inner[9]) = (0x45, 20 + payload.len() as u8, 64, 253);
+    inner[0] = 0x45;
+    inner[3] = 20 + payload.len() as u8;
+    inner[8] = 64;
+    inner[9] = 253;
     inner[12..16].copy_from_slice(&address(from));
     inner[16..20].copy_from_slice(&address(1 - from));
     packet.extend_from_slice(payload);
@@ -537,7 +540,8 @@ impl Earlier {
 fn a_node_of_a_version_without_sealed_packets_exchanges_them_by_quic() {
     for (here, there) in [(0, 1), (1, 0)] {
         let ca = TestCa::new();
-        let (mut node, mut earlier) = (Node::new(here, &ca), Earlier::new(there, &ca));
+        let mut node = Node::new(here, &ca);
+        let mut earlier = Earlier::new(there, &ca);
         let mut now = Instant::now();
         let mut underlays = [node.listen(); 2];
         underlays[there] = earlier.socket.local_addr().unwrap();
@@ -545,7 +549,8 @@ fn a_node_of_a_version_without_sealed_packets_exchanges_them_by_quic() {
         if there == 0 {
             earlier.dial(node.listen(), now);
         }
-        let (mut sent, mut arrived) = (vec![], vec![]);
+        let mut sent = vec![];
+        let mut arrived = vec![];
         // For minutes, so that offers are repeated.
         for round in 0..20_000u64 {
             if round >= 200 && round % 50 == 0 {

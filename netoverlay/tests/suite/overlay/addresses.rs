@@ -24,7 +24,8 @@ fn start_on_wildcard(ca: &Arc<TestCa>, number: u8, ingress: IpAddr, sockets: Soc
     let pins = Arc::new(Pins(tempfile::tempdir().unwrap()));
     Machine::start_with(ca, number, pins, |config| {
         config.mesh.listen = (ANY, 2377 + u16::from(number)).into();
-        (config.ingress, config.sockets) = (ingress, sockets);
+        config.ingress = ingress;
+        config.sockets = sockets;
     })
 }
 
@@ -49,7 +50,8 @@ fn nodes_with_ipv4_and_ipv6_addresses_form_one_overlay() {
             table.nodes[number].underlay = (address, 2377 + number as u16).into();
         }
         let ca = Arc::new(TestCa::new());
-        let (mut machines, mut containers) = (vec![], vec![]);
+        let mut machines = vec![];
+        let mut containers = vec![];
         for number in 0..3 {
             let machine = start_on_wildcard(&ca, number, ANY, Sockets::new());
             containers.push(machine.join(&table).await);
@@ -148,7 +150,8 @@ fn a_node_behind_nat_takes_the_mtu_of_its_default_route() {
 fn a_container_whose_first_network_is_internal_has_egress_and_published_ports() {
     on_a_host(|_| async {
         let machine = Machine::start(&Arc::new(TestCa::new()), 2);
-        let (mut table, open) = (table(3), NetworkId::new(0x51).unwrap());
+        let mut table = table(3);
+        let open = NetworkId::new(0x51).unwrap();
         table.networks[0].internal = true;
         table.networks.push(Network::new(open, [10, 51, 0, 0], 24));
         table.ports[0].backends.retain(|backend| backend.node == id(2));

@@ -58,7 +58,8 @@ fn a_canary_gets_its_share_of_new_connections() {
     on_a_host(|_| async {
         let (machines, containers) = cluster_by(&with_canary(1, 10), 2).await;
         serve_numbers(&containers);
-        let (host, published) = (Netns::current().unwrap(), (underlay(0), PORT));
+        let host = Netns::current().unwrap();
+        let published = (underlay(0), PORT);
         for (from, to) in [(&containers[0], (VIP, 80)), (&host, published)] {
             for (protocol, count) in [(Protocol::Tcp, 500), (Protocol::Udp, 200)] {
                 let permille = count_canary(from, protocol, to, count).unwrap() * 1000 / count;
@@ -100,7 +101,8 @@ fn a_published_port_keeps_the_weight_with_affinity_and_beside_other_ports() {
 fn a_port_map_accepts_only_its_ports_and_allow_lists_name_container_ports() {
     use Protocol::{Tcp, Udp};
     on_a_host(|_| async {
-        let (mut table, vip) = (with_canary(1, 10), Ipv4Addr::new(10, 50, 0, 101));
+        let mut table = with_canary(1, 10);
+        let vip = Ipv4Addr::new(10, 50, 0, 101);
         let ports = [((Tcp, 8000), 80), ((Udp, 8000), 80)].into();
         table.services[0].named.insert("web".into(), NamedEndpoint::Mapped(vip, ports));
         table.endpoints.iter_mut().for_each(|endpoint| endpoint.service = Some("web".into()));
@@ -130,7 +132,8 @@ fn a_port_map_accepts_only_its_ports_and_allow_lists_name_container_ports() {
 fn subsets_have_their_own_ports_membership_and_access() {
     use rswarm_netoverlay::table::Subset;
     on_a_host(|_| async {
-        let (mut table, vip) = (table(2), Ipv4Addr::new(10, 50, 0, 101));
+        let mut table = table(2);
+        let vip = Ipv4Addr::new(10, 50, 0, 101);
         let map = |target| [((Protocol::Tcp, 8000), target)].into();
         table.endpoints.iter_mut().for_each(|endpoint| endpoint.service = Some("web".into()));
         let (machines, containers) = cluster_by(&table, 2).await;

@@ -61,7 +61,8 @@ impl Neighbors {
     }
 
     async fn attach(links: &Links, name: &str, address: Ipv4Addr) -> Netns {
-        let (netns, host) = (Netns::anonymous().unwrap(), Ipv4Addr::from(u32::from(address) - 1));
+        let netns = Netns::anonymous().unwrap();
+        let host = Ipv4Addr::from(u32::from(address) - 1);
         links.create_veth(name, 1500, "eth0", &netns).await.unwrap();
         sh(&format!("ip address add {host}/24 dev {name} && ip link set {name} up"));
         let setup = format!(

@@ -29,7 +29,8 @@ fn routed(generation: u64) -> Table {
 /// Two machines that are connected, the second with its container.
 async fn machines() -> (Machine, Machine, Netns) {
     let ca = Arc::new(TestCa::new());
-    let (near, far) = (Machine::start(&ca, 0), Machine::start(&ca, 1));
+    let near = Machine::start(&ca, 0);
+    let far = Machine::start(&ca, 1);
     near.overlay.apply(routed(1)).await.unwrap();
     let container = far.join(&routed(1)).await;
     near.connected(1).await;

@@ -568,7 +568,8 @@ fn each_end_enforces_the_policy_whatever_table_the_other_has() {
             }
             table.services[0].backends = vec![task(0)];
             let access = allowed.map_or(Access::Open, Access::Only);
-            let (vip, backends) = (Some(Ipv4Addr::new(10, 50, 0, 101)), vec![task(1)]);
+            let vip = Some(Ipv4Addr::new(10, 50, 0, 101));
+            let backends = vec![task(1)];
             let db = Service { name: "db".into(), vip, backends, access, ..table.services[0].clone() };
             table.services.push(db);
             table

@@ -164,7 +164,8 @@ fn longest_pause(from: &Netns, to: Ipv4Addr, stop: Arc<AtomicBool>) -> std::thre
     socket.connect((to, 9000)).unwrap();
     socket.set_read_timeout(Some(Duration::from_millis(2))).unwrap();
     std::thread::spawn(move || {
-        let (mut last_received, mut longest) = (Instant::now(), Duration::ZERO);
+        let mut last_received = Instant::now();
+        let mut longest = Duration::ZERO;
         while !stop.load(Ordering::Relaxed) {
             let _ = socket.send(b"?");
             if socket.recv(&mut [0; 8]).is_ok() {
@@ -278,9 +279,13 @@ fn endpoints_that_change_all_the_time_leave_no_stale_backend_and_nothing_else() 
         let served = Arc::new(Mutex::new((0u8, Instant::now())));
         let stop = Arc::new(AtomicBool::new(false));
         let caller = std::thread::spawn({
-            let (from, served, stop) = (containers[0].clone(), served.clone(), stop.clone());
+            let from = containers[0].clone();
+            let served = served.clone();
+            let stop = stop.clone();
             move || {
-                let (mut calls, mut failed, mut stale) = (0, 0, 0);
+                let mut calls = 0;
+                let mut failed = 0;
+                let mut stale = 0;
                 while !stop.load(Ordering::Relaxed) {
                     let (wanted, since) = *served.lock().unwrap();
                     let settled = since.elapsed() > Duration::from_secs(1);
@@ -328,12 +333,14 @@ fn endpoints_that_change_all_the_time_leave_no_stale_backend_and_nothing_else() 
                 (changes, begun.elapsed())
             }
         });
-        let (mut applied, mut slowest) = (0, Duration::ZERO);
+        let mut applied = 0;
+        let mut slowest = Duration::ZERO;
         while output.changed().await.is_ok() {
             let next = output.borrow_and_update().clone();
             let begun = Instant::now();
             machines[0].overlay.apply(next).await.unwrap();
-            (applied, slowest) = (applied + 1, slowest.max(begun.elapsed()));
+            applied += 1;
+            slowest = slowest.max(begun.elapsed());
         }
         let (changes, took) = teller.await.unwrap();
         stop.store(true, Ordering::Relaxed);

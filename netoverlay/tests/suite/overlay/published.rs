@@ -92,7 +92,8 @@ fn a_task_behind_the_proxy_protocol_receives_both_addresses_first() {
                         let port = u16::from_be_bytes([header[port], header[port + 1]]);
                         SocketAddrV4::new(octets.into(), port)
                     };
-                    let (source, destination) = (end(16, 24), end(20, 26));
+                    let source = end(16, 24);
+                    let destination = end(20, 26);
                     let is_true = SocketAddr::V4(source) == from;
                     let greeting = format!("{name} {} {destination} {is_true}\n", source.ip());
                     if stream.write_all(greeting.as_bytes()).is_ok() {
@@ -327,7 +328,8 @@ fn a_connection_without_data_moves_to_another_task_when_its_node_vanishes() {
         // One task sends nothing; the other sends a greeting.
         let mute = containers[1].run(|| TcpListener::bind("0.0.0.0:80").unwrap()).unwrap();
         serve(&containers[2], "two");
-        let (mut visits, started) = (vec![], Instant::now());
+        let mut visits = vec![];
+        let started = Instant::now();
         for _ in 0..2 {
             visits.push(tokio::spawn(visit(0, 1000)));
         }

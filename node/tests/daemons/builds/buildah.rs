@@ -83,9 +83,11 @@ fn compare(shell: &Project<'_>, context: &Path) -> Result<(), String> {
             return Err(output.to_string());
         }
     }
-    let (ours, mut theirs) = (shell.image(), Image::read(&shell.home.join("theirs.tar")));
+    let ours = shell.image();
+    let mut theirs = Image::read(&shell.home.join("theirs.tar"));
     theirs.files.retain(|path, _| ours.files.contains_key(path) || !MOUNT_POINTS.contains(&path.as_str()));
-    let (ours, theirs) = (describe(&ours), describe(&theirs));
+    let ours = describe(&ours);
+    let theirs = describe(&theirs);
     let side = |line| if ours.contains(line) { "rswarm: " } else { "buildah:" };
     let lines: Vec<_> =
         ours.symmetric_difference(&theirs).map(|line| format!("  {} {line}", side(line))).collect();

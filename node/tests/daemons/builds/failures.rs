@@ -60,7 +60,8 @@ fn the_debug_shell_has_the_files_and_variables_of_the_failed_step(project: &Proj
 fn a_wrong_checksum_reports_both_digests(project: &Project<'_>) {
     let port = serve_http(project.node.sandbox, Ipv4Addr::LOCALHOST, "download");
     let dockerfile = |digest| format!("FROM scratch\nADD --checksum={digest} http://127.0.0.1:{port}/file /");
-    let (actual, wrong) = (Digest::compute(b"download"), Digest::compute(b"other"));
+    let actual = Digest::compute(b"download");
+    let wrong = Digest::compute(b"other");
     assert_failed(&project.try_build("", &dockerfile(&wrong)), &[actual.hex(), wrong.hex()]);
     project.build("", &dockerfile(&actual));
     let image = project.image();

@@ -98,7 +98,8 @@ fn entries(archive: &[u8]) -> Vec<(String, File)> {
         entry.read_to_end(&mut content).unwrap();
         let header = entry.header();
         let owner = (header.uid().unwrap_or(0), header.gid().unwrap_or(0));
-        let (kind, mode) = (header.entry_type(), header.mode().unwrap() & 0o7777);
+        let kind = header.entry_type();
+        let mode = header.mode().unwrap() & 0o7777;
         found.push((normalize(&entry.path_bytes()), File { kind, mode, owner, content, capabilities }));
     }
     found.retain(|(path, _)| !path.is_empty());

@@ -28,8 +28,10 @@ impl Capture {
         // `UdpSocket::recv` works on any kind of socket.
         let socket = UdpSocket::from(socket);
         socket.set_read_timeout(Some(Duration::from_millis(50))).expect("a nonzero timeout");
-        let (found, stop) = (Arc::<AtomicUsize>::default(), Arc::<AtomicBool>::default());
-        let (count, should_stop) = (found.clone(), stop.clone());
+        let found = Arc::<AtomicUsize>::default();
+        let stop = Arc::<AtomicBool>::default();
+        let count = found.clone();
+        let should_stop = stop.clone();
         let thread = thread::spawn(move || {
             let mut packet = vec![0; 256 << 10];
             while !should_stop.load(Ordering::Relaxed) {

@@ -153,7 +153,8 @@ fn pruning_spares_what_is_new_or_has_an_excluded_label() {
 fn escape_sequences_in_a_spec_do_not_reach_the_terminal() {
     let Some(sandbox) = Sandbox::open() else { return };
     let nodes = cluster(&sandbox, 1, 0);
-    let (label, constraint) = ("note=x\x1b[2J", "node.labels.a==\x1b[2J");
+    let label = "note=x\x1b[2J";
+    let constraint = "node.labels.a==\x1b[2J";
     let create = [
         "service",
         "create",

@@ -61,7 +61,8 @@ fn get_version(node: &Node<'_>, root: &str, client: Option<&Identity>) -> Option
 #[test]
 fn clients_on_other_machines_need_a_certificate() {
     let Some(sandbox) = Sandbox::open() else { return };
-    let ((root, issue), (other_root, issue_other)) = (new_ca(), new_ca());
+    let (root, issue) = new_ca();
+    let (other_root, issue_other) = new_ca();
     let (own, key) = issue("127.0.0.1");
     let mut node = sandbox.machine("n1");
     let mut settings = "docker-addr = \"127.0.0.1:2376\"\n".to_owned();
@@ -73,7 +74,8 @@ fn clients_on_other_machines_need_a_certificate() {
     fs::write(node.config(), settings).expect("a file");
     node.start();
 
-    let (ann, stranger) = (issue("ann"), issue_other("ann"));
+    let ann = issue("ann");
+    let stranger = issue_other("ann");
     let is_served = |node: &Node<'_>, client: &Identity| {
         get_version(node, &root, Some(client)).is_some_and(|response| response.contains("\"ApiVersion\""))
     };

@@ -64,7 +64,8 @@ fn ui_process(sandbox: &Sandbox) -> Option<String> {
 #[test]
 fn browsers_sign_in_and_out_through_a_confined_process() {
     let Some(sandbox) = Sandbox::open() else { return };
-    let (provider, mut node) = (MockProvider::start(&sandbox), super::oidc::manager(&sandbox, ISSUER));
+    let provider = MockProvider::start(&sandbox);
+    let mut node = super::oidc::manager(&sandbox, ISSUER);
     run(&node, "namespace create shop");
     run(&node, "user add bob --role viewer --namespace shop");
     run(&node, "service create -d --name web --replicas 0 --http *.ops.test rswarm/demo");

@@ -80,15 +80,16 @@ fn key_pair(number: u8) -> Ed25519KeyPair {
 }
 
 fn serve(mut stream: TcpStream, state: &Mutex<ProviderState>) {
-    let (mut reader, mut head) = (BufReader::new(&stream), String::new());
+    let mut reader = BufReader::new(&stream);
+    let mut head = String::new();
     while reader.read_line(&mut head).unwrap() > 2 {}
     let header = |name| head.lines().find_map(|line| line.strip_prefix(name));
     let mut body = vec![0; header("content-length: ").map_or(0, |it| it.parse().unwrap())];
     reader.read_exact(&mut body).unwrap();
     let request = head.split(" HTTP").next().unwrap();
     let json = state.lock().unwrap().respond(request, header("authorization: "), parse_form(&body));
-    let (status, body) =
-        (if json["error"].is_null() { "200 OK" } else { "400 Bad Request" }, json.to_string());
+    let status = if json["error"].is_null() { "200 OK" } else { "400 Bad Request" };
+    let body = json.to_string();
     write!(stream, "HTTP/1.1 {status}\r\nContent-Length: {}\r\n\r\n{body}", body.len()).unwrap();
 }
 

@@ -8,7 +8,8 @@ use std::fs;
 use std::process::Command;
 
 pub(super) fn manager<'a>(sandbox: &'a Sandbox, issuer: &str) -> Node<'a> {
-    let (node, secret) = (sandbox.manager("n1"), sandbox.path("secret"));
+    let node = sandbox.manager("n1");
+    let secret = sandbox.path("secret");
     fs::write(&secret, SECRET).unwrap();
     let client = format!("--oidc-client-id rswarm --oidc-client-secret-file {}", secret.display());
     run(&node, &format!("update --api-addr :2378 --oidc-issuer {issuer} {client}"));
@@ -19,7 +20,8 @@ pub(super) fn manager<'a>(sandbox: &'a Sandbox, issuer: &str) -> Node<'a> {
 #[test]
 fn invalid_id_tokens_are_rejected_and_keys_are_refreshed_once() {
     let Some(sandbox) = Sandbox::open() else { return };
-    let (provider, node) = (MockProvider::start(&sandbox), manager(&sandbox, ISSUER));
+    let provider = MockProvider::start(&sandbox);
+    let node = manager(&sandbox, ISSUER);
     let attempt = |key, overrides: &Value| {
         let request = new_request();
         log_in(&node, &request, Credential::IdToken(id_token(key, Some(&s256(&request.csr_pem)), overrides)))
@@ -50,8 +52,10 @@ fn invalid_id_tokens_are_rejected_and_keys_are_refreshed_once() {
 #[test]
 fn a_code_works_only_for_its_key_and_sessions_outlast_the_provider() {
     let Some(sandbox) = Sandbox::open() else { return };
-    let (provider, node) = (MockProvider::start(&sandbox), manager(&sandbox, ISSUER));
-    let (own, redirect_uri) = (new_request(), "http://127.0.0.1:1/callback");
+    let provider = MockProvider::start(&sandbox);
+    let node = manager(&sandbox, ISSUER);
+    let own = new_request();
+    let redirect_uri = "http://127.0.0.1:1/callback";
     let redeem = |request: pb::LogInRequest| {
         let start = pb::StartOidcLoginRequest {
             csr_pem: own.csr_pem.clone(),
@@ -86,7 +90,8 @@ fn both_flows_work_with_a_certified_provider() {
         );
     };
     let Some(sandbox) = Sandbox::open() else { return };
-    let (node, ca) = (manager(&sandbox, "https://127.0.0.1:5556"), sandbox.path("provider.pem"));
+    let node = manager(&sandbox, "https://127.0.0.1:5556");
+    let ca = sandbox.path("provider.pem");
     let tls = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
     fs::write(&ca, tls.cert.pem()).unwrap();
     run(&node, &format!("update --oidc-ca {}", ca.display()));

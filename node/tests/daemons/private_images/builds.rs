@@ -14,13 +14,15 @@ impl User<'_> {
 #[test]
 fn a_build_reaches_neither_the_host_nor_another_namespace() {
     let Some(sandbox) = Sandbox::open() else { return };
-    let (node, registry) = (sandbox.manager("n1"), sandbox.netns.run(Registry::start).unwrap());
-    let ([admin, shop, blog], address) = (users(&node), registry.address);
+    let node = sandbox.manager("n1");
+    let registry = sandbox.netns.run(Registry::start).unwrap();
+    let [admin, shop, blog] = users(&node);
+    let address = registry.address;
     let base = admin.write("base.tar", rswarm_bench::host_image::archive("base:latest", "sh").unwrap());
     admin.run(&format!("image load -i {base}")).success();
     blog.run(&format!("secret create key {}", blog.write("key", "planted"))).success();
-    let (download, reads_secret) =
-        (format!("ADD http://{address}/v2/ /file"), "RUN --mount=type=secret,id=key,required :");
+    let download = format!("ADD http://{address}/v2/ /file");
+    let reads_secret = "RUN --mount=type=secret,id=key,required :";
     for (flags, instruction, reason) in [
         ("--network host", "RUN :", "host-network"),
         ("--allow network.host", "RUN --network=host :", "host-network"),
@@ -59,7 +61,8 @@ fn a_build_reaches_neither_the_host_nor_another_namespace() {
 #[test]
 fn an_editor_builds_and_deploys_a_project_through_a_follower() {
     let Some(sandbox) = Sandbox::open() else { return };
-    let (nodes, registry) = (cluster(&sandbox, 2, 1), sandbox.netns.run(Registry::start).unwrap());
+    let nodes = cluster(&sandbox, 2, 1);
+    let registry = sandbox.netns.run(Registry::start).unwrap();
     let [admin, shop, blog] = users(&nodes[1]);
     admin.write("Dockerfile", "FROM rswarm/demo\nCOPY Dockerfile /");
     admin.write("site/index.html", "hello");

@@ -33,7 +33,8 @@ impl User<'_> {
 fn a_node_shows_and_changes_only_the_callers_objects() {
     let Some(sandbox) = Sandbox::open() else { return };
     let node = sandbox.manager("n1");
-    let ([admin, shop, blog], viewer) = (users(&node), User::new(&node, "viewer", "shop"));
+    let [admin, shop, blog] = users(&node);
+    let viewer = User::new(&node, "viewer", "shop");
     shop.run("service create --name planted -e COLOR=ultramarine rswarm/demo").success();
     shop.create("planted-stuck", "--constraint node.labels.a==b rswarm/demo").success();
     admin.run("service create --name shop/agent --cap-add NET_ADMIN rswarm/demo").success();

@@ -66,7 +66,9 @@ fn each_route_needs_its_role_and_reveals_nothing_to_other_namespaces() {
         &node,
         &format!("service create --name shop/web --replicas 2 --update-monitor 1ms {labels} rswarm/demo"),
     );
-    let (port, colleague, node_id) = (DockerPort::of(&node), token(&node, "editor", "shop"), node.node_id());
+    let port = DockerPort::of(&node);
+    let colleague = token(&node, "editor", "shop");
+    let node_id = node.node_id();
     let json = |request: &str, body: &str| -> Json {
         serde_json::from_str(&read_body(port.send(&colleague, "", request, body).1)).expect(request)
     };

@@ -19,10 +19,12 @@ pub(crate) fn stage_rekeyed(dir: &Dir, next: &MasterKey) -> Result<(), OpenError
         let path = segment_path(&dir.path, segment.number);
         let mut bytes = std::fs::read(&path).map_err(|error| OpenError::io(&path, error))?;
         let header = Header::decode(&bytes, &path, segment.number, dir.identity)?;
-        let (old, new) = (header.key(&dir.key), header.key(next));
+        let old = header.key(&dir.key);
+        let new = header.key(next);
         let mut out = bytes[..HEADER_BYTES].to_vec();
         while let Some(frame) = Frame::parse_at(&bytes, out.len()) {
-            let (start, number) = (out.len(), frame.number.into());
+            let start = out.len();
+            let number = frame.number.into();
             let (head, body) = bytes[start..frame.end].split_at_mut(FRAME_HEADER_BYTES);
             let damaged = || OpenError::damaged(&path, start as u64, "a record was not sealed with this key");
             out.extend_from_slice(head);

@@ -194,7 +194,8 @@ fn a_record_moved_to_another_place_is_rejected() {
     let starts: Vec<usize> = (0..good.len()).filter(|at| good[*at..].starts_with(&FRAME_MAGIC)).collect();
     // Swap two bodies of the same length, and correct the checksums.
     let mut bad = good.clone();
-    let (one, other) = (starts[2], starts[3]);
+    let one = starts[2];
+    let other = starts[3];
     let len = Frame::parse_at(&good, one).unwrap().end - one;
     assert_eq!(len, Frame::parse_at(&good, other).unwrap().end - other);
     bad[one + FRAME_HEADER_BYTES..one + len].copy_from_slice(&good[other + FRAME_HEADER_BYTES..other + len]);

@@ -38,11 +38,13 @@ impl Failure {
 
     /// Classifies an S3 error response. `secrets` are redacted from the server's message, which may quote the request.
     pub fn from_response(response: &Response<Bytes>, is_listing: bool, secrets: &[String]) -> Self {
-        let (status, body) = (response.status().as_u16(), String::from_utf8_lossy(response.body()));
+        let status = response.status().as_u16();
+        let body = String::from_utf8_lossy(response.body());
         let element = |name| Some(body.split_once(&format!("<{name}>"))?.1.split_once('<')?.0.trim());
         let clean =
             |text: &str| printable(&secrets.iter().fold(text.to_owned(), |text, it| text.replace(it, "***")));
-        let (code, message) = (element("Code").unwrap_or_default(), element("Message").unwrap_or_default());
+        let code = element("Code").unwrap_or_default();
+        let message = element("Message").unwrap_or_default();
         let region = response.headers().get("x-amz-bucket-region").and_then(|value| value.to_str().ok());
         let region = region.or_else(|| element("Region")).filter(|region| !region.is_empty());
         let set_region = format!("set AWS_REGION to {}", clean(region.unwrap_or("the bucket's region")));

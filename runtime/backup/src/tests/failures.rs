@@ -42,7 +42,8 @@ fn an_interrupted_creation_is_completed() {
 #[test]
 fn a_failed_backup_damages_nothing_and_is_cleaned_up() {
     let (storage, repository) = open(Files::new());
-    let (old, new) = (numbered(0..4), numbered(2..32));
+    let old = numbered(0..4);
+    let new = numbered(2..32);
     let old_id = backup(&repository, &old).unwrap().id;
     let check = |recovered: &Memory, repository: &Repository, has_succeeded: bool| {
         repository.prune(&[]).unwrap();
@@ -58,7 +59,8 @@ fn a_failed_backup_damages_nothing_and_is_cleaned_up() {
 #[test]
 fn a_failed_prune_damages_nothing_and_is_completed() {
     let (storage, repository) = open(Files::new());
-    let (old, new) = (numbered(0..16), numbered([1, 2, 50]));
+    let old = numbered(0..16);
+    let new = numbered([1, 2, 50]);
     let forget = [backup(&repository, &old).unwrap().id];
     let new_id = backup(&repository, &new).unwrap().id;
     let check = |recovered: &Memory, repository: &Repository, has_succeeded: bool| {
@@ -112,7 +114,8 @@ fn corruption_fails_a_restore_and_corrupt_metadata_prevents_pruning() {
         corrupt[20] ^= 1;
         damaged.write(&path, corrupt.into()).unwrap();
         assert!(matches!(restore(&repository, &id), Err(Error::Damaged(_))), "{path}");
-        let (before, is_metadata) = (damaged.files(""), bytes.len() < 40_000);
+        let before = damaged.files("");
+        let is_metadata = bytes.len() < 40_000;
         assert!(
             !is_metadata || (repository.prune(&forget).is_err() && damaged.files("") == before),
             "{path}"

@@ -71,8 +71,8 @@ fn mutated_documents_cause_no_panics_and_only_printable_errors() {
     tree.retain(|(_, contents)| contents.len() < 10_000);
     let id = Id::parse(&backup(&repository, &tree).unwrap().id).unwrap();
     let store = &repository.store;
-    let (index, snapshot) =
-        (Index::load(store).unwrap(), store.load::<Snapshot>(FileKind::Snapshot, id).unwrap());
+    let index = Index::load(store).unwrap();
+    let snapshot = store.load::<Snapshot>(FileKind::Snapshot, id).unwrap();
     let parse = |json: Result<Vec<u8>>| serde_json::from_slice::<Value>(&json.unwrap()).unwrap();
     let documents = [
         (FileKind::Pack, parse(TreeCache::default().read(store, &index, snapshot.tree))),

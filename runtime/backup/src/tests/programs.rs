@@ -72,7 +72,8 @@ fn restic_checks_restores_extends_and_prunes_our_repositories() {
     }
     for (password, is_created_by_restic) in [("", false), ("password", true)] {
         let directory = tempfile::tempdir().unwrap();
-        let (location, target) = (directory.path().join("repository"), directory.path().join("target"));
+        let location = directory.path().join("repository");
+        let target = directory.path().join("target");
         fs::create_dir(&target).unwrap();
         if fs::metadata(&target).unwrap().uid() != 0 {
             return skip!("restoring owners and devices needs root");
@@ -113,7 +114,8 @@ fn restic_checks_restores_extends_and_prunes_our_repositories() {
 
 #[test]
 fn rclone_stores_repositories() {
-    let (directory, [port]) = (tempfile::tempdir().unwrap(), free_ports());
+    let directory = tempfile::tempdir().unwrap();
+    let [port] = free_ports();
     let help = command(directory.path(), "rclone serve s3 --help").output();
     if !help.is_ok_and(|help| String::from_utf8_lossy(&help.stdout).contains("--auth-key")) {
         return skip_missing_program!("rclone 1.65 or later is not installed");
@@ -126,7 +128,8 @@ fn rclone_stores_repositories() {
 
 #[test]
 fn seaweedfs_stores_repositories() {
-    let (directory, ports) = (tempfile::tempdir().unwrap(), free_ports::<8>());
+    let directory = tempfile::tempdir().unwrap();
+    let ports = free_ports::<8>();
     let mut weed = command(directory.path(), "weed server -dir=. -ip=127.0.0.1 -ip.bind=127.0.0.1 -s3");
     weed.args(["-master.volumeSizeLimitMB=64", "-volume.max=32", "-master.telemetry=false"]);
     weed.args(["-s3.port.iceberg=0", "-s3.localSocket=s3.sock", "-filer.localSocket=filer.sock"]);

@@ -111,7 +111,8 @@ fn existing_data_is_never_initialized_again() {
 #[test]
 fn small_files_do_not_accumulate() {
     let (storage, repository) = open(Files::new());
-    let (mut tree, mut forget) = (numbered([]), Vec::new());
+    let mut tree = numbered([]);
+    let mut forget = Vec::new();
     for number in 100..160 {
         tree.push(file(number.to_string(), noise(number, 100)));
         let snapshot = backup(&repository, &tree).unwrap();

@@ -32,7 +32,8 @@ fn with_server<T>(
     client: impl FnOnce(S3Storage) -> T,
 ) -> T {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let (address, is_done) = (listener.local_addr().unwrap(), AtomicBool::new(false));
+    let address = listener.local_addr().unwrap();
+    let is_done = AtomicBool::new(false);
     let config = s3_config(&format!("{scheme}://{address}"), "p");
     let storage = S3Storage::with_stall_timeout(CLIENT.clone(), config, Duration::from_secs(2)).unwrap();
     thread::scope(|scope| {

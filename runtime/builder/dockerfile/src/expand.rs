@@ -184,7 +184,8 @@ impl<'a> Expander<'a> {
     /// match suffixes.
     fn read_pattern(&mut self, end: char) -> Result<Vec<Token>, String> {
         let pattern = self.read_until(Some(end), Escapes::Keep)?;
-        let (mut tokens, mut chars) = (Vec::new(), pattern.chars());
+        let mut tokens = Vec::new();
+        let mut chars = pattern.chars();
         while let Some(c) = chars.next() {
             self.budget.spend(size_of::<Token>())?;
             tokens.push(match c {

@@ -53,7 +53,8 @@ impl Token {
 pub(crate) fn compile(pattern: &str, globstar: bool) -> Result<Vec<Token>, String> {
     crate::path::validate(pattern)?;
     let invalid = |fix| format!("invalid pattern {}; {fix}", quote(pattern));
-    let (mut tokens, mut chars) = (Vec::new(), pattern.chars().peekable());
+    let mut tokens = Vec::new();
+    let mut chars = pattern.chars().peekable();
     while let Some(mut c) = chars.next() {
         match c {
             '*' if globstar && chars.next_if_eq(&'*').is_some() => {

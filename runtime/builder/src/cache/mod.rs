@@ -143,7 +143,8 @@ impl Cache {
 
     /// Moves a directory into the cache. It cannot be found until it has [keys](Lease::add_keys).
     pub fn insert(&self, directory: &TempPath, description: &str, definition: &Key) -> Result<Lease<'_>> {
-        let (id, now) = (random_id(), now_ms());
+        let id = random_id();
+        let now = now_ms();
         let record = Record {
             description: description.into(),
             definition: definition.clone(),
@@ -172,7 +173,8 @@ impl Cache {
     }
 
     pub fn insert_file(&self, path: &TempPath, file: &File, hash: &Sha256) -> Result<()> {
-        let (mut index, target) = (lock(&self.index), self.file_path(hash));
+        let mut index = lock(&self.index);
+        let target = self.file_path(hash);
         if !target.exists() {
             index.files_bytes += prune::disk_bytes(&file.metadata()?);
         }

@@ -35,7 +35,8 @@ impl Partitions {
 
     pub fn open_private(&self, namespace: &str) -> Result<Arc<Cache>> {
         ensure!(is_namespace_name(namespace), "invalid namespace {namespace:?}");
-        let (mut private, parent) = (lock(&self.private), self.shared.directory.join(NAMESPACES_DIRECTORY));
+        let mut private = lock(&self.private);
+        let parent = self.shared.directory.join(NAMESPACES_DIRECTORY);
         if let Some(cache) = private.get(namespace) {
             return Ok(cache.clone());
         }
@@ -59,7 +60,8 @@ impl Partitions {
 
     /// Prunes the largest cache first, so that one busy namespace does not evict the records of the others.
     pub fn prune(&self, request: &pb::PruneBuildCacheRequest) -> pb::BuildCacheRecords {
-        let (caches, mut records) = (self.largest_first(), Vec::new());
+        let caches = self.largest_first();
+        let mut records = Vec::new();
         let mut total: u64 = caches.iter().map(|(bytes, _)| bytes).sum();
         let fair_share = request.keep_bytes.div_ceil(caches.len() as u64);
         for (bytes, cache) in caches {
@@ -98,7 +100,8 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let all = Partitions::open(&root.path().join("builds"), Some(1 << 20)).unwrap();
         for (namespace, bytes) in [("blog", 300 << 10), ("shop", 900 << 10)] {
-            let (cache, key) = (all.open_private(namespace).unwrap(), Key::of(&"step"));
+            let cache = all.open_private(namespace).unwrap();
+            let key = Key::of(&"step");
             let _active = cache.begin_build().unwrap();
             assert!(cache.find(&key).is_none());
             let layer = cache.temp_directory().unwrap();

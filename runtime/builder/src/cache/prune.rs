@@ -43,7 +43,8 @@ impl Cache {
         // Declared first, so that the files are deleted after the lock is released.
         let mut trash = Vec::new();
         let mut index = lock(&self.index);
-        let (mut records, mut files_bytes) = (Vec::new(), 0);
+        let mut records = Vec::new();
+        let mut files_bytes = 0;
         let candidates = self.candidates(&mut index, request);
         let mut bytes = total_bytes(&index);
         for (_, candidate) in candidates {

@@ -46,7 +46,9 @@ fn a_restart_keeps_all_records_and_a_reboot_only_the_synced_ones() {
 fn context_files_are_not_pruned_while_their_build_runs() {
     let directory = tempfile::tempdir().unwrap();
     let cache = Cache::open(directory.path(), None).unwrap();
-    let (active, path, hash) = (cache.begin_build().unwrap(), cache.temp_path(), [1; 32]);
+    let active = cache.begin_build().unwrap();
+    let path = cache.temp_path();
+    let hash = [1; 32];
     fs::write(&path.0, "text").unwrap();
     cache.insert_file(&path, &File::open(&path.0).unwrap(), &hash).unwrap();
     cache.prune(&Default::default());

@@ -38,7 +38,8 @@ pub fn copy<'a>(step: &StepRun<'_, 'a>, copy: &Copy) -> Result<Lease<'a>> {
         return Ok(layer);
     }
 
-    let (source, lower) = (files.open(build)?, step.rootfs.mount(build)?);
+    let source = files.open(build)?;
+    let lower = step.rootfs.mount(build)?;
     let owner = copy.chown.as_ref().map(|owner| resolve_owner(build.cache, &lower, owner)).transpose()?;
     let mut target =
         Target::new(step, copy, Changes::new(&lower, Attributes { owner, chmod: copy.chmod.as_ref() }))?;
@@ -71,7 +72,8 @@ pub fn copy<'a>(step: &StepRun<'_, 'a>, copy: &Copy) -> Result<Lease<'a>> {
 }
 
 pub fn create_workdir<'a>(step: &StepRun<'_, 'a>, path: &str, user: &str) -> Result<Lease<'a>> {
-    let (cache, key) = (step.build.cache, step.position_key());
+    let cache = step.build.cache;
+    let key = step.position_key();
     if let Some(layer) = cache.find(&key).filter(|_| !step.no_cache) {
         return Ok(layer);
     }
@@ -97,7 +99,8 @@ fn find_or_create_layer<'a>(
     source_key: Key,
     is_linked: bool,
 ) -> Result<Lease<'a>> {
-    let (cache, session) = (step.build.cache, step.build.session);
+    let cache = step.build.cache;
+    let session = step.build.session;
     let content_key = Key::of(&((!is_linked).then_some(&step.rootfs.layers_key), changes.content_key()?));
     // With `--no-cache`, reuse a layer only if its modification times match too, because tools such as make compare
     // them.

@@ -19,7 +19,8 @@ const FILE_NAME: &str = "download";
 
 /// Downloads a file, unless its checksum or `ETag` shows that the cache has it.
 pub fn download<'a>(step: &StepRun<'_, 'a>, url: &str, checksum: Option<&str>) -> Result<Lease<'a>> {
-    let (cache, key) = (step.build.cache, Key::of(&("download", url, checksum)));
+    let cache = step.build.cache;
+    let key = Key::of(&("download", url, checksum));
     let _lock = step.lock(&key)?;
     let cached = match cache.find(&key).filter(|_| !step.no_cache) {
         Some(cached) if checksum.is_some() => return Ok(cached),
@@ -29,10 +30,10 @@ pub fn download<'a>(step: &StepRun<'_, 'a>, url: &str, checksum: Option<&str>) -
         Some(_) => step.progress.report_waiting("checking the URL"),
         None => step.progress.start(""),
     }
-    let (directory, etag) =
-        (cache.temp_directory()?, cached.as_ref().and_then(|cached| cached.record().etag));
-    let (path, bytes_max) =
-        (directory.0.join(FILE_NAME), SizeLimits::default().layer_bytes.min(cache.available_bytes()?));
+    let directory = cache.temp_directory()?;
+    let etag = cached.as_ref().and_then(|cached| cached.record().etag);
+    let path = directory.0.join(FILE_NAME);
+    let bytes_max = SizeLimits::default().layer_bytes.min(cache.available_bytes()?);
     let report = |done_bytes, total| step.progress.report_transfer(done_bytes, total);
     let Some(response) = step.build.session.wait(crate::download::download(
         url,

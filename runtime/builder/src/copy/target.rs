@@ -125,7 +125,8 @@ impl<'s, 'a> Target<'s, 'a> {
         entry: Entry,
     ) -> Result<()> {
         let relative = |path: &Path| path.iter().skip(pivot_depth).collect::<PathBuf>();
-        let (relative_path, is_directory) = (relative(path), entry.is_directory());
+        let relative_path = relative(path);
+        let is_directory = entry.is_directory();
         if relative_path.file_name().is_none() {
             return if is_directory {
                 self.add_directory(tree, from)

@@ -31,12 +31,16 @@ pub fn extract(
 ) -> Result<Option<TempPath>> {
     let mut reader = tarball::Reader::new(decompress(data.open(cache)?)?);
     let Ok(mut next @ Some(_)) = reader.next() else { return Ok(None) };
-    let (contents, to) = (cache.temp_directory()?, changes.create_directories(to)?);
-    let (mut kinds, mut budget) = (HashMap::<PathBuf, Kind>::new(), EntryBudget::default());
-    let (mut bytes, bytes_max) = (0_u64, SizeLimits::default().layer_bytes);
+    let contents = cache.temp_directory()?;
+    let to = changes.create_directories(to)?;
+    let mut kinds = HashMap::<PathBuf, Kind>::new();
+    let mut budget = EntryBudget::default();
+    let mut bytes = 0_u64;
+    let bytes_max = SizeLimits::default().layer_bytes;
     while let Some(header) = next {
         check_canceled()?;
-        let (path, link) = (normalize(as_path(&header.path)), as_path(&header.link));
+        let path = normalize(as_path(&header.path));
+        let link = as_path(&header.link);
         let kind = match header.kind {
             tarball::Kind::Directory => Kind::Directory,
             tarball::Kind::Symlink => Kind::Symlink(link.into()),

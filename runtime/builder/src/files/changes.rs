@@ -115,9 +115,12 @@ impl<'a> Changes<'a> {
         let mut pending = vec![(from.to_owned(), to.to_owned(), prefix.to_owned())];
         while let Some((from, to, prefix)) = pending.pop() {
             for name in tree.names(&from)? {
-                let (from, to, relative) = (from.join(&name), to.join(&name), prefix.join(&name));
+                let from = from.join(&name);
+                let to = to.join(&name);
+                let relative = prefix.join(&name);
                 let Some(entry) = tree.get(&from)? else { continue };
-                let (is_directory, text) = (entry.is_directory(), relative.to_string_lossy());
+                let is_directory = entry.is_directory();
+                let text = relative.to_string_lossy();
                 let is_included = !excludes.is_ignored(&text);
                 if is_included {
                     self.add(&to, entry)?;

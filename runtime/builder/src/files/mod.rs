@@ -125,7 +125,9 @@ impl EntryBudget {
 /// Follows the symlinks in a path as if the tree were the root directory. The result need not exist.
 pub fn resolve(get: &dyn Fn(&Path) -> Result<Option<Entry>>, path: &Path) -> Result<PathBuf> {
     let reversed = |path: &Path| path.iter().rev().map(OsString::from).collect::<Vec<_>>();
-    let (mut resolved, mut pending, mut links) = (PathBuf::new(), reversed(path), 0);
+    let mut resolved = PathBuf::new();
+    let mut pending = reversed(path);
+    let mut links = 0;
     while let Some(name) = pending.pop() {
         match name.as_bytes() {
             b"." => {}
@@ -169,7 +171,9 @@ pub fn normalize(path: &Path) -> PathBuf {
 }
 
 pub fn hash_file(path: &Path, algorithm: &'static Algorithm) -> Result<ring::digest::Digest> {
-    let (mut file, mut hasher, mut buffer) = (File::open(path)?, Context::new(algorithm), [0; 32 << 10]);
+    let mut file = File::open(path)?;
+    let mut hasher = Context::new(algorithm);
+    let mut buffer = [0; 32 << 10];
     loop {
         match file.read(&mut buffer)? {
             0 => return Ok(hasher.finish()),

@@ -11,11 +11,13 @@ use super::{DiskTree, Kind, Tree, resolve};
 /// Returns the mount points that the shim created in `upper`, and their parent directories if those have no other
 /// changes.
 pub fn find(upper: &Path, layers: &ContainerLayers, tmp: &Path) -> Result<BTreeSet<PathBuf>> {
-    let (upper, mut mount_points) = (DiskTree::open(upper)?, BTreeSet::new());
+    let upper = DiskTree::open(upper)?;
+    let mut mount_points = BTreeSet::new();
     if upper.names(Path::new(""))?.is_empty() {
         return Ok(mount_points);
     }
-    let (lower, mut targets) = (DiskTree::mount(&layers.lower, tmp)?, BTreeSet::new());
+    let lower = DiskTree::mount(&layers.lower, tmp)?;
+    let mut targets = BTreeSet::new();
     let get = |path: &Path| lower.get(path);
     for target in layers.mount_targets.iter().map(Path::new) {
         targets.extend(resolve(&get, target).ok());

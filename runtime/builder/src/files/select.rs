@@ -11,7 +11,8 @@ use super::{ENTRIES_MAX, Tree, follow_symlinks};
 /// Expands wildcards. The paths may contain symlinks, and need not exist. With `is_recursive`, `**` matches any number
 /// of directories.
 pub fn expand(tree: &dyn Tree, pattern: &str, is_recursive: bool) -> Result<BTreeSet<PathBuf>> {
-    let (mut matches, mut visited) = (BTreeSet::from([PathBuf::new()]), 0);
+    let mut matches = BTreeSet::from([PathBuf::new()]);
+    let mut visited = 0;
     for part in pattern.split('/').filter(|part| !matches!(*part, "" | ".")) {
         let mut pending = std::mem::take(&mut matches);
         while let Some(path) = pending.pop_first() {

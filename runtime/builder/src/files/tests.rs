@@ -86,7 +86,8 @@ fn an_archive_cannot_leave_the_image_in_any_compression() {
     }
     let tar = &tar.into_inner().unwrap()[..];
     let root = tempfile::tempdir().unwrap();
-    let (cache, path) = (Cache::open(root.path(), None).unwrap(), root.path().join("archive"));
+    let cache = Cache::open(root.path(), None).unwrap();
+    let path = root.path().join("archive");
     let _active = cache.begin_build().unwrap();
     let archives: [Box<dyn Read>; 5] = [
         Box::new(tar),
@@ -97,7 +98,8 @@ fn an_archive_cannot_leave_the_image_in_any_compression() {
     ];
     for mut bytes in archives {
         std::io::copy(&mut bytes, &mut File::create(&path).unwrap()).unwrap();
-        let (mut changes, data) = (Changes::default(), Data::Disk(path.clone()));
+        let mut changes = Changes::default();
+        let data = Data::Disk(path.clone());
         archive::extract(&cache, &data, &mut changes, Path::new("to"), &Default::default(), &|| Ok(()))
             .unwrap();
         assert_eq!(paths(&changes), "outside outside/x to to/link to/up");

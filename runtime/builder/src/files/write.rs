@@ -18,7 +18,8 @@ impl Changes<'_> {
     pub fn write(&self, cache: &Cache, check_canceled: &dyn Fn() -> Result<()>) -> Result<TempPath> {
         let size = |entry: &Entry| if let Kind::File { size, .. } = entry.kind { size } else { 0 };
         cache.check_space(self.entries().map(|(_, entry)| size(entry)).fold(0, u64::saturating_add))?;
-        let (root, mut first_links) = (cache.temp_directory()?, HashMap::new());
+        let root = cache.temp_directory()?;
+        let mut first_links = HashMap::new();
         let failed = |path: &Path| format!("cannot write /{}", path.display());
         for (path, entry) in self.entries() {
             check_canceled()?;

@@ -102,7 +102,8 @@ fn find_or_create<'a>(step: &StepRun<'_, 'a>, key: Key, spec: &CacheMountSpec) -
     }
     let directory = if *spec.from == Source::Scratch {
         let directory = build.cache.temp_directory()?;
-        let (path, Permissions { uid, gid, mode }) = (directory.0.join(MOUNT_SOURCE_NAME), spec.permissions);
+        let path = directory.0.join(MOUNT_SOURCE_NAME);
+        let Permissions { uid, gid, mode } = spec.permissions;
         fs::create_dir(&path)?;
         chown(&path, Some(uid), Some(gid))?;
         fs::set_permissions(&path, fs::Permissions::from_mode(mode))?;

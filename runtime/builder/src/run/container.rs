@@ -103,7 +103,8 @@ impl<'s, 'a> Container<'s, 'a> {
 
     /// Moves the exited container's writable layer to a temporary directory, and removes the mount points from it.
     pub fn into_layer(self) -> Result<TempPath> {
-        let (layers, layer) = (self.executor.layers(&self.id)?, self.build.cache.temp_path());
+        let layers = self.executor.layers(&self.id)?;
+        let layer = self.build.cache.temp_path();
         self.build.session.runtime.block_on(self.executor.take_layer(&self.id, &layer.0))?;
         for path in mount_points::find(&layer.0, &layers, self.build.cache.directory())? {
             discard_path(&layer.0.join(path))?;

@@ -36,7 +36,8 @@ const SLOW_STEP_THRESHOLD: Duration = Duration::from_secs(1);
 
 /// Executes a RUN step, unless it is cached. Returns its layer and the cache key of all its inputs.
 pub fn run<'a>(step: &StepRun<'_, 'a>, run: &Run) -> Result<(Lease<'a>, Key)> {
-    let (build, settings) = (step.build, &step.build.settings);
+    let build = step.build;
+    let settings = &step.build.settings;
     let mounted = mounts::input_keys(build, run)?;
     let key = Key::of(&(
         &step.rootfs.inputs_key,
@@ -92,7 +93,8 @@ pub fn run<'a>(step: &StepRun<'_, 'a>, run: &Run) -> Result<(Lease<'a>, Key)> {
 /// Adds a layer to the cache. If the step produced the same files last time, the old layer is used instead, so that the
 /// image keeps its digest.
 fn store_layer<'a>(step: &StepRun<'_, 'a>, layer: &TempPath) -> Result<Lease<'a>> {
-    let (cache, images) = (step.build.cache, &step.build.builder.images);
+    let cache = step.build.cache;
+    let images = &step.build.builder.images;
     if let Some(previous) = cache.find(&step.position_key())
         // Compare the sizes with a tolerance, because identical files can occupy slightly different numbers of blocks.
         && previous.record().bytes.abs_diff(measure_tree(&layer.0)?.bytes) < 1 << 20
@@ -106,7 +108,8 @@ fn store_layer<'a>(step: &StepRun<'_, 'a>, layer: &TempPath) -> Result<Lease<'a>
 }
 
 fn container_request(step: &StepRun, run: &Run) -> ContainerRequest {
-    let (build, options) = (step.build, step.build.settings.request);
+    let build = step.build;
+    let options = step.build.settings.request;
     let non_zero = |value: u64| (value != 0).then_some(value);
     let mut request = ContainerRequest::new("", step.rootfs.lower_dirs(build), run.args.clone());
     request.env = [&run.proxy_env[..], &run.env].concat();
@@ -142,7 +145,8 @@ fn attach_network(
     run: &Run,
     request: &mut ContainerRequest,
 ) -> Result<Option<(bool, StepNetwork)>> {
-    let (build, mode) = (step.build, step.build.settings.network_of(run));
+    let build = step.build;
+    let mode = step.build.settings.network_of(run);
     let egress = mode == Network::Default;
     if !egress {
         request.options.hosts.push((HOSTNAME.into(), std::net::Ipv4Addr::LOCALHOST.into()));

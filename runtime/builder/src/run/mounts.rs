@@ -69,8 +69,9 @@ fn collect_source_files(
         matches!(entry.kind, Kind::Directory | Kind::File { .. }),
         "`{source}` is not a file or a directory"
     );
-    let (mut changes, is_directory, to) =
-        (Changes::default(), entry.is_directory(), Path::new(MOUNT_SOURCE_NAME));
+    let mut changes = Changes::default();
+    let is_directory = entry.is_directory();
+    let to = Path::new(MOUNT_SOURCE_NAME);
     changes.add(to, entry)?;
     if is_directory {
         changes.add_children(tree, &path, to, &IgnoreRules::default(), Path::new(""))?;
@@ -96,7 +97,8 @@ impl<'a> Mounts<'a> {
                 self.copies.push(copy);
             }
             Mount::Tmpfs { target, size_bytes } => {
-                let (target, size_bytes) = (target.clone(), *size_bytes);
+                let target = target.clone();
+                let size_bytes = *size_bytes;
                 request.mounts.push(executor::Mount::Tmpfs {
                     target,
                     size_bytes,

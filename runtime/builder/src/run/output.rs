@@ -45,7 +45,8 @@ impl<'a> OutputFilter<'a> {
 
     fn mask(&mut self, bytes: &[u8], is_last: bool) -> Vec<u8> {
         self.pending.extend(bytes);
-        let (mut rest, mut masked) = (&self.pending[..], Vec::new());
+        let mut rest = &self.pending[..];
+        let mut masked = Vec::new();
         while !rest.is_empty() {
             let candidates = rest
                 .get(..MASKED_BYTES_MIN)

@@ -40,8 +40,8 @@ pub fn open(
         session.runtime.block_on(container.executor.start(&container.id))?;
         let relay = container.supervise(agents, async {
             let (mut attached, mut output) = container.attach().await?;
-            let (input, messages) =
-                (attached.take_input().context("cannot attach to the shell's stdin")?, session.shell_input());
+            let input = attached.take_input().context("cannot attach to the shell's stdin")?;
+            let messages = session.shell_input();
             options.terminal.iter().for_each(|size| resize(&input, size));
             session.send_async(Output::ShellStarted(failure)).await;
             let write = async {

@@ -259,7 +259,8 @@ where
 async fn serve_http(listener: TcpListener, state: Arc<State>, stop: CancellationToken) {
     let connection_stop = stop.clone();
     accept(listener, stop, move |stream, client| {
-        let (state, stop) = (state.clone(), connection_stop.clone());
+        let state = state.clone();
+        let stop = connection_stop.clone();
         async move {
             let local_addr = stream.local_addr().ok();
             let first_request = Arc::new(Notify::new());

@@ -298,8 +298,8 @@ impl Cgroup {
     }
 
     fn set_cpu_weight(&self, limits: &Limits) -> io::Result<()> {
-        let (shares, needed) =
-            (limits.cpu_shares().unwrap_or(CPU_SHARES_DEFAULT), limits.cpu_weight.is_some());
+        let shares = limits.cpu_shares().unwrap_or(CPU_SHARES_DEFAULT);
+        let needed = limits.cpu_weight.is_some();
         if self.layout.unified_controls {
             self.set("", "cpu.weight", &Limits::cpu_weight_from_shares(shares).to_string(), needed)
         } else {
@@ -312,7 +312,8 @@ impl Cgroup {
         let total = limits.memory_bytes.and_then(|bytes| bytes.checked_add(limits.swap_bytes));
         if !self.layout.unified_controls {
             let or_negative = |value: Option<u64>| value.map_or("-1".to_owned(), |value| value.to_string());
-            let (memory, total) = (or_negative(limits.memory_bytes), or_negative(total));
+            let memory = or_negative(limits.memory_bytes);
+            let total = or_negative(total);
             // The memory limit must not exceed the memory+swap limit. So set the memory limit first when lowering
             // them, and the memory+swap limit first when raising them.
             if self.set("memory", "memory.limit_in_bytes", &memory, true).is_err() {
@@ -582,7 +583,8 @@ impl Cgroup {
 /// skipped, because the write would block on every concurrent cgroup creation and removal.
 pub(crate) fn enable_controllers(directory: &Path, controllers: &[&str]) {
     let read_list = |file: &str| fs::read_to_string(directory.join(file)).unwrap_or_default();
-    let (available, enabled) = (read_list("cgroup.controllers"), read_list("cgroup.subtree_control"));
+    let available = read_list("cgroup.controllers");
+    let enabled = read_list("cgroup.subtree_control");
     let contains = |list: &str, controller: &str| list.split_whitespace().any(|name| name == controller);
     for controller in controllers {
         if contains(&available, controller) && !contains(&enabled, controller) {

@@ -43,7 +43,8 @@ pub fn forbid_connect(socket: BorrowedFd<'_>) -> io::Result<()> {
 }
 
 fn set_socket_option<T>(socket: BorrowedFd<'_>, option: i32, value: &T) -> io::Result<()> {
-    let (value, length) = (ptr::from_ref(value).cast(), mem::size_of::<T>() as libc::socklen_t);
+    let value = ptr::from_ref(value).cast();
+    let length = mem::size_of::<T>() as libc::socklen_t;
     // SAFETY: pointer and length describe a value of the option's type. The kernel copies it and the BPF program.
     let result = unsafe { libc::setsockopt(socket.as_raw_fd(), libc::SOL_SOCKET, option, value, length) };
     if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }

@@ -53,10 +53,12 @@ impl ExecSession {
     /// SIGKILL; otherwise it is killed immediately.
     fn terminate(&mut self, pid: i32) {
         if !self.kills_descendants || self.timed_out {
-            (self.timed_out, self.deadline) = (true, None);
+            self.timed_out = true;
+            self.deadline = None;
             return self.kill(pid);
         }
-        (self.timed_out, self.deadline) = (true, Some(Instant::now() + REAP_TIMEOUT * 2));
+        self.timed_out = true;
+        self.deadline = Some(Instant::now() + REAP_TIMEOUT * 2);
         // Kill the cgroup's other processes here, because the subreaper cannot reach descendants in other process
         // groups.
         for other in self.cgroup.iter().flat_map(Cgroup::pids).filter(|other| *other != pid) {
@@ -160,7 +162,8 @@ impl ExecTable {
         let cgroups: Vec<&Cgroup> = container.into_iter().chain(&cgroup).collect();
         let spawned = PendingExec::spawn(target, &cgroups, &program);
         let deadline = exec.timeout_ms.map(|timeout| Instant::now() + Duration::from_millis(timeout));
-        let (client, contained) = (Some(client), exec.contained);
+        let client = Some(client);
+        let contained = exec.contained;
         let execution = ExecSession {
             client,
             pidfd: None,

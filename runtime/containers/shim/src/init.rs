@@ -11,7 +11,8 @@ pub fn fork_and_supervise() -> Result<()> {
     hide_arguments();
     // SAFETY: the calls affect only this single-threaded process; the sets and the status are valid for writing.
     unsafe {
-        let (mut all_signals, mut before): (libc::sigset_t, libc::sigset_t) = (mem::zeroed(), mem::zeroed());
+        let mut all_signals: libc::sigset_t = mem::zeroed();
+        let mut before: libc::sigset_t = mem::zeroed();
         libc::sigfillset(&raw mut all_signals);
         // Block all signals before forking, so that none sent to PID 1 is lost.
         check(libc::sigprocmask(libc::SIG_SETMASK, &raw const all_signals, &raw mut before), "sigprocmask")?;

@@ -65,7 +65,8 @@ fn mount_with_option_string(bundle: &Bundle, mount_point: &Path) -> Result<()> {
         directories.map(|path| sys::open(path, libc::O_PATH | libc::O_DIRECTORY)).collect::<Result<_>>()?;
     let mut names: Vec<String> =
         opened.iter().map(|fd| format!("/proc/self/fd/{}", fd.as_raw_fd())).collect();
-    let (work, upper) = (names.pop().unwrap_or_default(), names.pop().unwrap_or_default());
+    let work = names.pop().unwrap_or_default();
+    let upper = names.pop().unwrap_or_default();
     let userxattr = if sys::in_user_namespace() { ",userxattr" } else { "" };
     let mut data =
         format!("lowerdir={},upperdir={upper},workdir={work},volatile{userxattr}", names.join(":"));

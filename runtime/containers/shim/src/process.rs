@@ -187,7 +187,8 @@ fn apply_apparmor_on_exec(profile: &str) -> Result<()> {
 
 fn set_up_stdio(program: &ProcessLaunch<'_>, user: &User) -> Result<()> {
     let to_host = |id: u32| program.user_namespace.map_or(Ok(id), |users| users.host_id(id));
-    let (uid, gid) = (to_host(user.uid)?, to_host(user.gid)?);
+    let uid = to_host(user.uid)?;
+    let gid = to_host(user.gid)?;
     redirect_stdio(program.stdio)?;
     // SAFETY: descriptors 0 to 2 belong to this process, and an all-zero `stat` is a valid buffer.
     unsafe {
@@ -315,7 +316,8 @@ fn switch_user(
         check(libc::setresuid(user.uid, user.uid, user.uid), "setresuid")?;
         check(libc::prctl(libc::PR_SET_KEEPCAPS, 0), "PR_SET_KEEPCAPS")?;
         let retained = if user.uid == 0 { capabilities } else { 0 };
-        let (low, high) = (retained as u32, (retained >> 32) as u32);
+        let low = retained as u32;
+        let high = (retained >> 32) as u32;
         let header: [u32; 2] = [CAPABILITY_VERSION_3, 0];
         // The effective, permitted and inheritable sets: first their low 32 bits, then their high 32 bits.
         let data: [u32; 6] = [low, low, 0, high, high, 0];
@@ -372,7 +374,8 @@ impl PreparedCommand {
         let pointers = |list: &[CString]| {
             list.iter().map(|text| text.as_ptr()).chain([ptr::null()]).collect::<Vec<*const libc::c_char>>()
         };
-        let (args, env) = (pointers(&self.args), pointers(&self.env));
+        let args = pointers(&self.args);
+        let env = pointers(&self.env);
         let mut rejected = None;
         for candidate in &self.candidate_paths {
             // SAFETY: `args` and `env` are null-terminated arrays of C strings that outlive the call.

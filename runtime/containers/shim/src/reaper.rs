@@ -16,7 +16,8 @@ pub fn fork_and_supervise() {
     crate::init::hide_arguments();
     // SAFETY: the calls affect only this single-threaded process; the sets are valid for writing.
     unsafe {
-        let (mut all_signals, mut before): (libc::sigset_t, libc::sigset_t) = (mem::zeroed(), mem::zeroed());
+        let mut all_signals: libc::sigset_t = mem::zeroed();
+        let mut before: libc::sigset_t = mem::zeroed();
         libc::sigfillset(&raw mut all_signals);
         libc::sigprocmask(libc::SIG_SETMASK, &raw const all_signals, &raw mut before);
         libc::prctl(libc::PR_SET_CHILD_SUBREAPER, 1);
@@ -33,7 +34,8 @@ pub fn fork_and_supervise() {
 
 /// Waits for the child to exit or for SIGTERM, kills and reaps its process group, and exits with the child's status.
 fn supervise(child_pid: i32, signals: &libc::sigset_t) -> ! {
-    let (mut code, mut deadline) = (None, None);
+    let mut code = None;
+    let mut deadline = None;
     // SAFETY: the calls affect only this process and its children, and `status` is valid for writing.
     unsafe {
         libc::prctl(libc::PR_SET_NAME, c"rswarm-reaper".as_ptr());

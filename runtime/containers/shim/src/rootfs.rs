@@ -277,13 +277,15 @@ fn populate_dev(dev: &OwnedFd) -> Result<()> {
     let devices = if sys::in_user_namespace() { &[][..] } else { &DEFAULT_DEVICES };
     for &(name, major, minor) in devices {
         let name = c_string(name)?;
-        let (at, device) = (dev.as_raw_fd(), libc::makedev(major, minor));
+        let at = dev.as_raw_fd();
+        let device = libc::makedev(major, minor);
         // SAFETY: `name` is a C string that outlives the call; `at` is an open directory.
         let result = unsafe { libc::mknodat(at, name.as_ptr(), libc::S_IFCHR | 0o666, device) };
         check(result, "create device node")?;
     }
     for (target, name) in DEV_SYMLINKS {
-        let (target, name) = (c_string(target)?, c_string(name)?);
+        let target = c_string(target)?;
+        let name = c_string(name)?;
         // SAFETY: `target` and `name` are C strings that outlive the call; `dev` is an open directory.
         check(
             unsafe { libc::symlinkat(target.as_ptr(), dev.as_raw_fd(), name.as_ptr()) },

@@ -158,8 +158,8 @@ impl<'a> OciRuntime<'a> {
     ) -> Result<()> {
         let log = self.state_dir.join(LOG_FILE);
         let _ = fs::remove_file(&log);
-        let (state, log_name) =
-            (self.state_dir.join(STATE_DIR).display().to_string(), log.display().to_string());
+        let state = self.state_dir.join(STATE_DIR).display().to_string();
+        let log_name = log.display().to_string();
         let global_args = ["--root", &state, "--log", &log_name, "--log-format", "json"];
         let program = c_path(self.path)?;
         let args = global_args.iter().chain(arguments).map(c_string).collect::<Result<Vec<_>>>()?;
@@ -255,8 +255,8 @@ impl<'a> OciRuntime<'a> {
             let subpath =
                 launch.subpaths.get(&mount.destination).filter(|_| mount.kind.as_deref() == Some("bind"));
             let (Some(source), Some(_)) = (&mount.source, subpath) else { continue };
-            let (tree, name) =
-                (crate::subpath::clone_source(source, subpath, true)?, format!("subpath-{index}"));
+            let tree = crate::subpath::clone_source(source, subpath, true)?;
+            let name = format!("subpath-{index}");
             rootfs::attach_mount(&sys::open(&self.state_dir, libc::O_PATH)?, &tree, &name)?;
             spec["mounts"][index]["source"] = self.state_dir.join(name).to_string_lossy().into();
         }

@@ -228,7 +228,8 @@ impl<'a> Shim<'a> {
 
     fn read_outputs(&mut self, ready: &[RawFd]) {
         let mut buffer = [0_u8; 32 * 1024];
-        let (log, attachments) = (&mut self.log, &mut self.attached_clients);
+        let log = &mut self.log;
+        let attachments = &mut self.attached_clients;
         self.outputs.retain(|(stream, fd)| {
             if !ready.contains(&fd.as_raw_fd()) {
                 return true;
@@ -290,8 +291,9 @@ impl<'a> Shim<'a> {
             return;
         }
         let stop = self.bundle.launch_options.stop;
-        (self.received_sigterm, self.kill_at, self.attach_deadline) =
-            (true, Instant::now().checked_add(stop.grace), None);
+        self.received_sigterm = true;
+        self.kill_at = Instant::now().checked_add(stop.grace);
+        self.attach_deadline = None;
         if !self.stop_signal_sent {
             // Ignore errors, because the container may have exited in the meantime.
             let _ = self.signal(stop.signal);

@@ -29,7 +29,8 @@ fn open_or_create(root: &File, subpath: &str) -> io::Result<OwnedFd> {
     let open = |path: &str| {
         sys::open_beneath(root.as_fd(), path, libc::O_PATH, RESOLVE_BENEATH | RESOLVE_NO_MAGICLINKS)
     };
-    let (mut path, mut current) = (String::from("."), open(".")?);
+    let mut path = String::from(".");
+    let mut current = open(".")?;
     for name in subpath.split('/').filter(|name| !name.is_empty()) {
         path.extend(["/", name]);
         current = match open(&path) {
@@ -49,7 +50,8 @@ fn create_directory(parent: &OwnedFd, name: &str, root: &Metadata) -> io::Result
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => return Ok(()),
         other => other?,
     }
-    let (flags, resolve) = (libc::O_RDONLY | libc::O_DIRECTORY, RESOLVE_BENEATH | RESOLVE_NO_SYMLINKS);
+    let flags = libc::O_RDONLY | libc::O_DIRECTORY;
+    let resolve = RESOLVE_BENEATH | RESOLVE_NO_SYMLINKS;
     let directory = File::from(sys::open_beneath(parent.as_fd(), name, flags, resolve)?);
     // Ignore errors, because a network file system may not let root change ownership.
     let _ = fchown(&directory, Some(root.uid()), Some(root.gid()));

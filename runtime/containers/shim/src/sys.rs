@@ -226,7 +226,8 @@ pub fn move_mount(mount: &OwnedFd, target: &OwnedFd) -> Result<()> {
     // SAFETY: both names are empty C strings; the descriptors are open.
     let result = unsafe {
         let empty = c"".as_ptr();
-        let (from, to) = (mount.as_raw_fd(), target.as_raw_fd());
+        let from = mount.as_raw_fd();
+        let to = target.as_raw_fd();
         libc::syscall(
             libc::SYS_move_mount,
             from,
@@ -260,7 +261,8 @@ fn change_mount(mount: &OwnedFd, attributes: [u64; 4], recursive: bool, context:
     let flags = libc::AT_EMPTY_PATH | if recursive { libc::AT_RECURSIVE } else { 0 };
     // SAFETY: `attributes` has the layout and the size of the first version of struct mount_attr.
     let result = unsafe {
-        let (fd, size) = (mount.as_raw_fd(), mem::size_of_val(&attributes));
+        let fd = mount.as_raw_fd();
+        let size = mem::size_of_val(&attributes);
         libc::syscall(libc::SYS_mount_setattr, fd, c"".as_ptr(), flags, attributes.as_ptr(), size)
     };
     check(result, context).map(drop)

@@ -22,7 +22,8 @@ pub fn open(size: WindowSize) -> Result<(OwnedFd, OwnedFd)> {
     // SAFETY: all-zero `stat` and `statfs` buffers are valid; every pointer outlives its call; nothing else owns the
     // descriptor that `TIOCGPTPEER` returns; the calls affect only this process.
     unsafe {
-        let (mut status, mut system): (libc::stat, libc::statfs) = (mem::zeroed(), mem::zeroed());
+        let mut status: libc::stat = mem::zeroed();
+        let mut system: libc::statfs = mem::zeroed();
         check(libc::fstat(master.as_raw_fd(), &raw mut status), "fstat")?;
         check(libc::fstatfs(master.as_raw_fd(), &raw mut system), "fstatfs")?;
         if status.st_rdev != libc::makedev(5, 2) || system.f_type != DEVPTS_MAGIC {

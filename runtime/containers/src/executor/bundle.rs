@@ -118,7 +118,8 @@ pub(super) fn write(
     mount_sources::apply_fs_group(directory, request)?;
     let hostname = hostname(request);
     fs::write(directory.join("hostname"), format!("{hostname}\n"))?;
-    let (mut hosts, mut resolv_conf) = (render_hosts(request, hostname), render_resolv_conf(request));
+    let mut hosts = render_hosts(request, hostname);
+    let mut resolv_conf = render_resolv_conf(request);
     if request.options.host_network {
         let RuntimeOptions { hosts: extra_hosts, dns, .. } = &request.options;
         hosts = host_network::merge_hosts(extra_hosts, &host_network::read_host_file("hosts"));
@@ -323,7 +324,8 @@ fn host_devices(request: &ContainerRequest) -> Vec<Device> {
         let devices = request.options.devices.iter().map(|device| device.target.as_str());
         RESERVED_DEV_PATHS.into_iter().chain(devices).chain(request.mounts.iter().map(Mount::target))
     };
-    let (mut devices, mut directories) = (Vec::new(), vec![PathBuf::from("/dev")]);
+    let mut devices = Vec::new();
+    let mut directories = vec![PathBuf::from("/dev")];
     while let Some(directory) = directories.pop() {
         for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
             let (path, Ok(kind)) = (entry.path(), entry.file_type()) else { continue };
@@ -384,7 +386,8 @@ fn effective_capabilities(request: &ContainerRequest, cgroup: Option<&Cgroup>) -
     let canonicalize = |names: &[String]| {
         names.iter().filter_map(|name| canonical_capability(name)).collect::<BTreeSet<_>>()
     };
-    let (added, dropped) = (canonicalize(&request.options.cap_add), canonicalize(&request.options.cap_drop));
+    let added = canonicalize(&request.options.cap_add);
+    let dropped = canonicalize(&request.options.cap_drop);
     let base = if added.contains(ALL_KEYWORD) { &ALL_CAPABILITIES[..] } else { &DEFAULT_CAPABILITIES[..] };
     let mut set: BTreeSet<&str> = base
         .iter()
@@ -548,7 +551,8 @@ fn oci_mounts(
                 let mode = format!("mode={mode:o}");
                 let size = size_bytes.map(|bytes| format!("size={bytes}"));
                 let id = |key: &str, id: u32| (id != 0).then(|| format!("{key}={id}"));
-                let (uid, gid) = (id("uid", *uid), id("gid", *gid));
+                let uid = id("uid", *uid);
+                let gid = id("gid", *gid);
                 let tmpfs_options = [Some(mode.as_str()), size.as_deref(), uid.as_deref(), gid.as_deref()];
                 let defaults = hardened.into_iter().filter(|option| !exec || *option != "noexec");
                 let options: Vec<&str> = defaults.chain(tmpfs_options.into_iter().flatten()).collect();

@@ -88,8 +88,8 @@ fn assemble_mounts(
         let Some(subpath) = bound.target.to_str().and_then(|target| subpaths.get(target)) else {
             return open_tree(cwd, &bound.source, clone);
         };
-        let (flags, resolve_flags) =
-            (OFlags::PATH | OFlags::CLOEXEC, ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS);
+        let flags = OFlags::PATH | OFlags::CLOEXEC;
+        let resolve_flags = ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS;
         let source = rustix::fs::open(&bound.source, flags, Mode::empty())?;
         open_tree(
             openat2(source, subpath, flags, Mode::empty(), resolve_flags)?,

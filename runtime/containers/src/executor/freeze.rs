@@ -54,7 +54,8 @@ impl Executor {
     /// volume's data directory.
     pub async fn volume_writers(&self, volume: &str, data: &Path) -> VolumeWriters {
         let starts = self.volume_lock(volume).write_owned().await;
-        let (mut entries, data) = (self.running_with_volume(volume), data.to_owned());
+        let mut entries = self.running_with_volume(volume);
+        let data = data.to_owned();
         run_blocking(move || {
             entries.retain(|entry| !is_mounted_read_only(&entry.directory, &data));
             VolumeWriters { entries, _start_lock: starts }
@@ -170,7 +171,8 @@ impl FrozenWriters {
             }
             std::thread::sleep(Duration::from_millis(1));
         }
-        let (frozen, (sender, dropped)) = (Arc::new(Mutex::new(Some(self))), mpsc::channel());
+        let frozen = Arc::new(Mutex::new(Some(self)));
+        let (sender, dropped) = mpsc::channel();
         let freeze = Freeze { frozen: frozen.clone(), _watchdog: sender };
         let watchdog = std::thread::Builder::new().name("thaw".into()).spawn(move || {
             let _ = dropped.recv_timeout(deadline.saturating_duration_since(Instant::now()));

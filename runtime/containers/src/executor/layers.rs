@@ -43,7 +43,8 @@ impl Executor {
             entry.wait_for_shim_exit().await?;
         }
         let failed = io_error(format!("cannot move the layer of container {id} to {}", to.display()));
-        let (upper, to) = (entry.directory.join(OVERLAY_DIRS[0]), to.to_owned());
+        let upper = entry.directory.join(OVERLAY_DIRS[0]);
+        let to = to.to_owned();
         run_blocking(move || fs::rename(upper, to)).await.map_err(failed)
     }
 }

@@ -158,7 +158,8 @@ impl Executor {
             State::Created => {}
         }
         let launch = {
-            let (executor, entry) = (self.clone(), entry.clone());
+            let executor = self.clone();
+            let entry = entry.clone();
             move || {
                 executor.set_up_sandbox(&entry)?;
                 fs::create_dir_all(&entry.run_directory)?;
@@ -196,7 +197,8 @@ impl Executor {
         }
         entry.wait_for_shim_exit().await?;
         self.inner.memory_files.remove(&entry.id);
-        let (removed_entry, trash) = (entry.clone(), self.inner.trash.reserve_path().await);
+        let removed_entry = entry.clone();
+        let trash = self.inner.trash.reserve_path().await;
         let (sender, erased) = tokio::sync::oneshot::channel();
         tokio::task::spawn_blocking(move || {
             // Ignore send errors: the receiver is dropped only when the async runtime shuts down.

@@ -64,7 +64,8 @@ impl Executor {
             if let Some(Probe::Http { port, .. } | Probe::Grpc { port, .. } | Probe::Tcp { port }) =
                 hook.action
             {
-                let (started_at, probe) = (Instant::now(), Probe::Tcp { port });
+                let started_at = Instant::now();
+                let probe = Probe::Tcp { port };
                 while started_at.elapsed() < LISTEN_TIMEOUT
                     && !self.probe(id, &probe, LISTEN_TIMEOUT).await.is_healthy
                 {
@@ -98,7 +99,8 @@ impl Executor {
             return grace;
         }
         let (started_at, completion) = entry.pre_stop_run.get_or_init(|| {
-            let (executor, entry) = (self.clone(), entry.clone());
+            let executor = self.clone();
+            let entry = entry.clone();
             let hooks = tokio::spawn(async move {
                 tokio::select! {
                     () = executor.run_pre_stop(&entry, grace) => {}

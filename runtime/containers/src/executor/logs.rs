@@ -297,7 +297,8 @@ fn open_log_files(path: &Path) -> Vec<OpenLogFile> {
 
 /// Like [`open_log_files`], with an error if a file exists but cannot be opened.
 fn try_open_log_files(path: &Path) -> (Vec<OpenLogFile>, io::Result<()>) {
-    let (mut files, mut result) = (Vec::new(), Ok(()));
+    let mut files = Vec::new();
+    let mut result = Ok(());
     let mut check = |opened: io::Result<OpenLogFile>| match opened {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
             result = Err(error);

@@ -205,7 +205,8 @@ impl Executor {
     /// Updates a container's secret and config files. `files` must list them in the order of the original request. Each
     /// file is replaced atomically. The main process then receives the configured signal of each changed file.
     pub async fn change_files(&self, id: &str, files: Vec<MemoryFile>) -> Result<()> {
-        let (executor, entry) = (self.clone(), self.entry(id)?);
+        let executor = self.clone();
+        let entry = self.entry(id)?;
         run_to_completion(async move {
             // The lock prevents a concurrent start or removal.
             let _operation = entry.operation_lock.lock().await;
@@ -215,7 +216,9 @@ impl Executor {
                 State::Exited(_) => return Ok(()),
             };
             let runs = running.is_some();
-            let (inner, container, users) = (executor.inner.clone(), entry.id.clone(), entry.meta.users);
+            let inner = executor.inner.clone();
+            let container = entry.id.clone();
+            let users = entry.meta.users;
             let (files, changed) = run_blocking(move || {
                 let changed = inner.memory_files.update_files(&container, &files, users, running.as_ref());
                 (files, changed)
@@ -248,7 +251,8 @@ impl Executor {
     /// Listens on a container's API socket, mounted at `targets` (the paths in the container's request). In a running
     /// container, the new socket replaces the old socket, whose listener may be gone.
     pub async fn listen(&self, id: &str, targets: Vec<String>) -> Result<UnixListener> {
-        let (executor, entry) = (self.clone(), self.entry(id)?);
+        let executor = self.clone();
+        let entry = self.entry(id)?;
         run_to_completion(async move {
             // Hold the lock to prevent a concurrent start or removal. The socket is deleted when the container exits.
             let _operation = entry.operation_lock.lock().await;
@@ -257,7 +261,8 @@ impl Executor {
                 State::Running(running) => Some(running),
                 State::Exited(_) => return Err(Error::Ended(entry.id.clone())),
             };
-            let (inner, container) = (executor.inner.clone(), entry.id.clone());
+            let inner = executor.inner.clone();
+            let container = entry.id.clone();
             let listener =
                 run_blocking(move || inner.memory_files.listen(&container, &targets, running.as_ref())).await;
             let listener =

@@ -340,7 +340,8 @@ impl Executor {
 
     /// Starts a container and returns once its command has been executed.
     pub async fn start(&self, id: &str) -> Result<RunningRecord> {
-        let (executor, entry) = (self.clone(), self.entry(id)?);
+        let executor = self.clone();
+        let entry = self.entry(id)?;
         let delay = self.delay_freezes(&entry).await;
         run_to_completion(async move {
             let _delay = delay;
@@ -455,7 +456,8 @@ impl Executor {
         run_to_completion(async move {
             let _guard = guard;
             if is_restartable {
-                let (directory, limits) = (entry.directory.clone(), limits.clone());
+                let directory = entry.directory.clone();
+                let limits = limits.clone();
                 let saved = run_blocking(move || restart::save_limits(&directory, limits)).await;
                 saved.map_err(io_error(format!("cannot save the limits of container {}", entry.id)))?;
                 if !matches!(entry.state(), State::Running(_)) {

@@ -56,7 +56,8 @@ pub(super) async fn check_grpc(stream: TcpStream, port: u16, service: &str) -> R
 
 /// Encodes a `HealthCheckRequest` for `service` as a length-prefixed gRPC message.
 fn encode_check_request(service: &str) -> Bytes {
-    let (mut message, mut length) = (vec![0x0a], service.len());
+    let mut message = vec![0x0a];
+    let mut length = service.len();
     while length >= 0x80 {
         message.push(length as u8 | 0x80);
         length >>= 7;

@@ -44,7 +44,8 @@ pub fn set_project_quota(directories: &[PathBuf], bytes: u64) -> io::Result<()> 
         project = project.wrapping_add(1).max(1);
     }
     let mut quota = empty_quota();
-    (quota.dqb_bhardlimit, quota.dqb_valid) = (bytes.div_ceil(QUOTA_BLOCK_BYTES), libc::QIF_BLIMITS);
+    quota.dqb_bhardlimit = bytes.div_ceil(QUOTA_BLOCK_BYTES);
+    quota.dqb_valid = libc::QIF_BLIMITS;
     quotactl(first, libc::Q_SETQUOTA, project, &mut quota).map_err(explain_error)?;
     opened.iter().try_for_each(|directory| assign_project(directory, project)).map_err(explain_error)?;
     // Verify that the limit is enforced, since accounting-only file systems accept limits too. With enforcement,

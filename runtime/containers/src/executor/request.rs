@@ -142,7 +142,8 @@ impl Hook {
 pub fn device_numbers(path: &Path) -> std::io::Result<(bool, u32, u32)> {
     use std::os::unix::fs::{FileTypeExt, MetadataExt};
     let data = std::fs::metadata(path)?;
-    let (block, character) = (data.file_type().is_block_device(), data.file_type().is_char_device());
+    let block = data.file_type().is_block_device();
+    let character = data.file_type().is_char_device();
     if !block && !character {
         return Err(std::io::Error::other("not a device"));
     }

@@ -51,7 +51,8 @@ impl Executor {
 
     /// Makes an exited container of a sandbox ready to start again. Does nothing in other states.
     pub async fn reset(&self, id: &str) -> Result<()> {
-        let (executor, id) = (self.clone(), id.to_owned());
+        let executor = self.clone();
+        let id = id.to_owned();
         run_to_completion(async move {
             let _creation = executor.inner.creation_lock(&id).lock().await;
             let entry = executor.entry(&id)?;
@@ -64,14 +65,16 @@ impl Executor {
             }
             entry.wait_for_shim_exit().await?;
             let trash = executor.inner.trash.reserve_path().await;
-            let (inner, old) = (executor.inner.clone(), entry.clone());
+            let inner = executor.inner.clone();
+            let old = entry.clone();
             let renewed = run_blocking(move || {
                 discard_last_run(&old, trash)?;
                 if let Err(error) = RunStarts::record_restart(&old.directory) {
                     tracing::warn!(container = old.id, %error, "cannot record where the container's next run begins");
                 }
                 let mut new = ContainerEntry::new(&inner.config, &old.id, old.meta.clone(), State::Created);
-                (new.earlier_cpu_ns, new.update_lock) = (old.total_cpu_ns(), old.update_lock.clone());
+                new.earlier_cpu_ns = old.total_cpu_ns();
+                new.update_lock = old.update_lock.clone();
                 new.is_restartable = old.is_restartable.clone();
                 Ok(Arc::new(new))
             });

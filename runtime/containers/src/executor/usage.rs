@@ -233,7 +233,8 @@ fn parse_net_dev(table: &str) -> NetworkTraffic {
         table.lines().filter_map(|line| line.split_once(':')).filter(|(name, _)| name.trim() != "lo");
     devices.fold(NetworkTraffic::default(), |sum, (_, counters)| {
         let mut counters = counters.split_whitespace().map(|field| field.parse().unwrap_or(0));
-        let (received, sent): (Option<u64>, Option<u64>) = (counters.next(), counters.nth(7));
+        let received: Option<u64> = counters.next();
+        let sent: Option<u64> = counters.nth(7);
         NetworkTraffic {
             received_bytes: sum.received_bytes + received.unwrap_or(0),
             sent_bytes: sum.sent_bytes + sent.unwrap_or(0),
@@ -308,7 +309,8 @@ mod tests {
                 old.path().join("memory/web/memory.usage_in_bytes"),
             ),
         ] {
-            let (group, mut open) = (Cgroup { layout, path: "web".into() }, OpenFiles::default());
+            let group = Cgroup { layout, path: "web".into() };
+            let mut open = OpenFiles::default();
             let usage = group.usage_reader(&mut open).usage();
             assert_eq!((usage.cpu_ns, usage.periods, usage.oom_kills), (7000, 2, 2));
             assert_eq!(

@@ -51,8 +51,8 @@ impl UserIds {
             (0..self.count / IDS_PER_CONTAINER).map(|index| self.first_host_id + index * IDS_PER_CONTAINER);
         let free = |first: &u32| {
             // If the configured first ID has changed, a previously allocated range may overlap two current ranges.
-            let (overlap_min, overlap_max) =
-                (first.saturating_sub(IDS_PER_CONTAINER - 1), first.saturating_add(IDS_PER_CONTAINER - 1));
+            let overlap_min = first.saturating_sub(IDS_PER_CONTAINER - 1);
+            let overlap_max = first.saturating_add(IDS_PER_CONTAINER - 1);
             used_ranges.range(overlap_min..=overlap_max).next().is_none()
         };
         firsts.into_iter().find(free).map(|first| IdRange { first, count: IDS_PER_CONTAINER })
@@ -66,10 +66,8 @@ mod tests {
     #[test]
     fn each_container_has_a_range_that_no_other_has() {
         let ids: UserIds = "100000:140000".parse().unwrap();
-        let (one, two) = (
-            IdRange { first: 100_000, count: IDS_PER_CONTAINER },
-            IdRange { first: 165_536, count: IDS_PER_CONTAINER },
-        );
+        let one = IdRange { first: 100_000, count: IDS_PER_CONTAINER };
+        let two = IdRange { first: 165_536, count: IDS_PER_CONTAINER };
         assert_eq!(ids.find_free_range([].into_iter()), Some(one));
         assert_eq!(ids.find_free_range([one].into_iter()), Some(two));
         assert_eq!(ids.find_free_range([one, two].into_iter()), None);

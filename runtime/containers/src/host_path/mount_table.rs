@@ -40,7 +40,8 @@ fn parse_network_mounts(text: &[u8]) -> Vec<PathBuf> {
         [b"nfs", b"nfs4", b"cifs", b"smb3", b"ceph", b"fuse.ceph-fuse", b"fuse.ceph", b"fuse.glusterfs"];
     let shared = text.split(|byte| *byte == b'\n').filter_map(|line| {
         let mut fields = line.split(|byte| *byte == b' ').skip(1);
-        let (point, kind) = (fields.next()?, fields.next()?);
+        let point = fields.next()?;
+        let kind = fields.next()?;
         // Skip `/`: the root file system of a network-booted host is not shared with other nodes.
         (NETWORK_FS_TYPES.contains(&kind) && point != b"/").then(|| unescape(point))
     });

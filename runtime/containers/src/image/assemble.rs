@@ -44,8 +44,8 @@ impl Store {
 
     /// Hashes everything about an overlayfs layer except its timestamps.
     pub fn content_id(&self, directory: &Path) -> Result<Digest> {
-        let (mut hasher, options) =
-            (Hasher::default(), PackOptions { modified_max: Some(0), ..Default::default() });
+        let mut hasher = Hasher::default();
+        let options = PackOptions { modified_max: Some(0), ..Default::default() };
         pack_layer(directory, self.inner.xattr_namespace, &options, &mut hasher)
             .io_context(|| "read a layer".into())?;
         Ok(hasher.finish())
@@ -83,7 +83,8 @@ impl ImageWriter {
         options: &PackOptions,
         report: &(dyn Fn(u64) -> io::Result<()> + Sync),
     ) -> Result<PackedLayer> {
-        let (inner, context) = (&self.store.inner, || "write a layer".to_owned());
+        let inner = &self.store.inner;
+        let context = || "write a layer".to_owned();
         let mut blob = self.store.begin_blob(inner.limits.blob_bytes)?;
         let diff_id = self.store.add_layer(|root| {
             let (reader, writer) = io::pipe().io_context(context)?;

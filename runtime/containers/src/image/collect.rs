@@ -45,7 +45,8 @@ impl Store {
     /// # Errors
     /// [`Error::InUse`], [`Error::NotFound`], or [`Error::Ambiguous`] if several ids begin with `name`.
     pub fn remove(&self, name: &str, force: bool) -> Result<SweepResult> {
-        let (reference, in_use) = (name.parse::<Reference>().ok(), self.service_images());
+        let reference = name.parse::<Reference>().ok();
+        let in_use = self.service_images();
         let shared = self.namespace().and_then(|_| self.resolve_shared(name).ok());
         let not_found =
             || if shared.is_some() { Error::Shared(name.into()) } else { Error::NotFound(name.into()) };
@@ -220,7 +221,8 @@ impl Store {
             }
             Ok(index.clone())
         })?;
-        let (mut blobs, mut layers) = (BTreeSet::new(), BTreeSet::new());
+        let mut blobs = BTreeSet::new();
+        let mut layers = BTreeSet::new();
         for (digest, record) in index.all_indexes().flat_map(|part| &part.images) {
             blobs.extend([digest.hex(), record.config.hex()]);
             // Keep the manifest list that references this image, because other nodes identify the image by the list's

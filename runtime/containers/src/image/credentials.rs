@@ -251,7 +251,8 @@ fn query_helper(name: &str, server: &str) -> Option<Credentials> {
         tracing::warn!("invalid credential helper name `{name}`");
         return None;
     }
-    let (program, server) = (format!("docker-credential-{name}"), server.to_owned());
+    let program = format!("docker-credential-{name}");
+    let server = server.to_owned();
     // Spawn the helper from a dedicated thread, like all other subprocesses.
     let thread = std::thread::spawn(move || run_helper(&program, &server).map_err(|error| (program, error)));
     let response = match thread.join() {
@@ -277,7 +278,8 @@ fn run_helper(program: &str, server: &str) -> std::io::Result<Option<Vec<u8>>> {
         .stdout(Stdio::piped())
         .stderr(Stdio::null())
         .spawn()?;
-    let (stdin, stdout) = (child.stdin.take(), child.stdout.take());
+    let stdin = child.stdin.take();
+    let stdout = child.stdout.take();
     if let Some(mut stdin) = stdin {
         // A helper may exit without reading its input, so ignore write errors.
         let _ = stdin.write_all(server.as_bytes());

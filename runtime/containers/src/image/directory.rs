@@ -22,7 +22,8 @@ impl Store {
         let manifest = index.images.keys().find(|digest| resolves_to(&index, reference, digest));
         let manifest = manifest.ok_or_else(|| Error::NotFound(reference.familiar_string()))?;
         for digest in self.manifest_blobs(manifest)?.iter().chain([manifest]).chain(reference.digest()) {
-            let (source, target) = (self.blob_path(digest), directory.join(digest.hex()));
+            let source = self.blob_path(digest);
+            let target = directory.join(digest.hex());
             if !target.exists() {
                 fs::hard_link(&source, &target)
                     .or_else(|_| fs::copy(&source, &target).map(drop))

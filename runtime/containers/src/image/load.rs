@@ -330,7 +330,8 @@ impl Store {
             return rejected_error(subject, format!("too many images (maximum {IMAGES_MAX})"));
         }
         let mut images: Vec<(Digest, Vec<Reference>)> = Vec::new();
-        let (has_multiple, host_platform) = (index.manifests.len() > 1, Platform::host());
+        let has_multiple = index.manifests.len() > 1;
+        let host_platform = Platform::host();
         for entry in &index.manifests {
             // If the index has images for several platforms, only this machine's are loaded.
             if has_multiple

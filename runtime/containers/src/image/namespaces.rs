@@ -125,7 +125,8 @@ mod tests {
     #[test]
     fn a_private_name_hides_a_shared_one_only_in_its_namespace() {
         let (_directory, [shared, shop, blog]) = stores();
-        let (theirs, ours) = (add(&shared, "admin", "app:1").digest, add(&shop, "ann", "app:1").digest);
+        let theirs = add(&shared, "admin", "app:1").digest;
+        let ours = add(&shop, "ann", "app:1").digest;
         let found = [&shared, &shop, &blog].map(|store| store.resolve("app:1").unwrap().digest);
         assert_eq!(found.each_ref(), [&theirs, &ours, &theirs]);
         assert_eq!(shop.resolve_shared("app:1").unwrap().digest, theirs);
@@ -162,7 +163,8 @@ mod tests {
     #[test]
     fn an_archive_cannot_give_a_private_image_the_digest_of_another() {
         let (_directory, [shared, shop, _]) = stores();
-        let (name, mut archive) = (format!("app@sha256:{:064}", 0), Vec::new());
+        let name = format!("app@sha256:{:064}", 0);
+        let mut archive = Vec::new();
         add(&shared, "admin", &name);
         shared.save(std::slice::from_ref(&name), &mut archive).unwrap();
         shop.load(&archive[..]).unwrap();

@@ -141,7 +141,8 @@ impl Store {
         report: ProgressCallback<'_>,
     ) -> Result<Image> {
         if super::is_builtin(reference) {
-            let (store, reference) = (self.in_namespace(None), reference.clone());
+            let store = self.in_namespace(None);
+            let reference = reference.clone();
             return BlockingWorkers::default().run(move || store.ensure_builtin_image(&reference)).await;
         }
         let lock = self.pull_lock(reference);
@@ -200,7 +201,8 @@ impl Store {
         platform: &Platform,
         report: ProgressCallback<'_>,
     ) -> Result<Image> {
-        let (reference, workers) = (source.reference, source.workers);
+        let reference = source.reference;
+        let workers = source.workers;
         let (top, mut manifest) = match source.find_unchanged_manifest().await {
             Some(unchanged) => unchanged,
             None => source.fetch_manifest(None).await?,
@@ -252,7 +254,8 @@ impl Store {
                 self.fetch_and_unpack(source, &layer, &diff_id, report).await?
             };
             if !unpacked {
-                let (store, blob) = (self.clone(), layer.digest.clone());
+                let store = self.clone();
+                let blob = layer.digest.clone();
                 workers.run(move || store.unpack(&blob, &diff_id)).await?;
             }
             report(PullProgress::Ready(layer.digest));
@@ -273,7 +276,8 @@ impl Store {
             .try_collect::<()>()
             .await?;
 
-        let (store, reference) = (self.clone(), reference.clone());
+        let store = self.clone();
+        let reference = reference.clone();
         workers
             .run(move || {
                 let (record, _) = store.build_record(&format!("manifest {digest}"), &manifest)?;
@@ -294,12 +298,15 @@ impl Store {
         diff_id: &Digest,
         report: ProgressCallback<'_>,
     ) -> Result<bool> {
-        let (started, workers) = (AtomicBool::new(false), source.workers);
+        let started = AtomicBool::new(false);
+        let workers = source.workers;
         let mut early = pin!(async {
             let incoming =
                 IncomingBlobReader::new(self.wait_for_incoming(&layer.digest).await, Handle::current());
             started.store(true, Ordering::Relaxed);
-            let (store, blob, diff_id) = (self.clone(), layer.digest.clone(), diff_id.clone());
+            let store = self.clone();
+            let blob = layer.digest.clone();
+            let diff_id = diff_id.clone();
             workers.run(move || store.unpack_streaming(incoming, &blob, &diff_id)).await
         });
         let mut fetched = pin!(source.fetch_blob(layer, self.inner.limits.blob_bytes, Some(report)));
@@ -334,7 +341,8 @@ pub(super) struct BlockingWorkers {
 
 impl BlockingWorkers {
     pub async fn with_add_lock(store: &Store) -> Result<Self> {
-        let (store, tracker) = (store.clone(), TaskTracker::new());
+        let store = store.clone();
+        let tracker = TaskTracker::new();
         let adding = Self::default().run(move || store.acquire_add_lock()).await?;
         Ok(Self { add_lock: Some(Arc::new(adding)), tracker })
     }
@@ -395,13 +403,16 @@ impl<'a> PullSource<'a> {
         registries: &RegistrySettings,
         workers: &'a BlockingWorkers,
     ) -> Result<Self> {
-        let (settings, registry) = (registries.clone(), host.to_owned());
+        let settings = registries.clone();
+        let registry = host.to_owned();
         // Look up the credentials on a blocking thread, because a credential helper can be slow.
         let credentials = workers.run(move || Ok(credentials::find_all(&settings, &registry))).await?;
         let remote = RepositoryClient::new(host, reference.repository(), "pull", registries, credentials)?;
-        let (unresponsive, started, last_peer_blob) =
-            (registries.unresponsive_hosts.clone(), Instant::now(), Mutex::default());
-        let (peer_fetcher, peers_only) = (None, false);
+        let unresponsive = registries.unresponsive_hosts.clone();
+        let started = Instant::now();
+        let last_peer_blob = Mutex::default();
+        let peer_fetcher = None;
+        let peers_only = false;
         Ok(Self {
             store,
             reference,

@@ -70,7 +70,8 @@ impl Store {
         }
         // Hold the add lock, so that the image's blobs are not garbage collected during the push.
         let workers = BlockingWorkers::with_add_lock(self).await?;
-        let (store, name) = (self.clone(), reference.to_string());
+        let store = self.clone();
+        let name = reference.to_string();
         let (image, bytes) = workers
             .run(move || {
                 let image = store.resolve(&name)?;
@@ -78,7 +79,8 @@ impl Store {
                 Ok((image, bytes))
             })
             .await?;
-        let (settings, host) = (registries.clone(), reference.registry().to_owned());
+        let settings = registries.clone();
+        let host = reference.registry().to_owned();
         let credentials = workers.run(move || Ok(credentials::find_all(&settings, &host))).await?;
         let remote = RepositoryClient::new(
             reference.registry(),
@@ -90,7 +92,8 @@ impl Store {
         let push = Pusher { store: self, reference, remote, on_progress: report };
         push.push_all(&image, tag, &bytes).await?;
         let pinned = reference.with_digest_only(image.digest.clone());
-        let (store, digest) = (self.clone(), image.digest.clone());
+        let store = self.clone();
+        let digest = image.digest.clone();
         workers.run(move || store.add_repo_digest(&digest, pinned)).await?;
         workers.finish().await;
         Ok(PushResult { digest: image.digest, size: bytes.len() })
@@ -152,7 +155,9 @@ impl Pusher<'_> {
             return Ok(());
         }
         let path = self.store.blob_path(&blob.digest);
-        let (report, digest, total) = (self.on_progress.clone(), blob.digest.clone(), blob.size);
+        let report = self.on_progress.clone();
+        let digest = blob.digest.clone();
+        let total = blob.size;
         let sent = move |done| {
             if reports_progress {
                 report(PullProgress::Downloading { layer: digest.clone(), done, total });

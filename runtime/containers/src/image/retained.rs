@@ -40,7 +40,8 @@ impl Store {
         let index = self.load_index()?;
         let find_local =
             |reference: &Reference| index.images.keys().find(|digest| resolves_to(&index, reference, digest));
-        let (mut missing, mut unnamed) = (Vec::new(), Vec::new());
+        let mut missing = Vec::new();
+        let mut unnamed = Vec::new();
         for (reference, has_name) in required {
             match find_local(reference) {
                 None => missing.push(reference.clone()),

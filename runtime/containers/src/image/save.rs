@@ -74,7 +74,8 @@ impl Store {
             images.entry(image.digest.clone()).or_insert((image, BTreeSet::new())).1.extend(reference);
         }
         let mut archive = ArchiveWriter { tar: tar::Builder::new(out), written_blobs: BTreeSet::new() };
-        let (mut entries, mut docker) = (Vec::new(), Vec::new());
+        let mut entries = Vec::new();
+        let mut docker = Vec::new();
         archive.append_json("oci-layout", &json!({"imageLayoutVersion": "1.0.0"}))?;
         for (digest, (image, references)) in &images {
             let bytes = self.read_verified_blob(digest)?;

@@ -209,7 +209,8 @@ fn sync_small_tree(root: &Path) -> io::Result<bool> {
 /// The disk space of a tree in bytes, without files that cannot be read.
 pub(super) fn tree_bytes(root: &Path) -> u64 {
     use std::os::unix::fs::MetadataExt as _;
-    let (mut waiting, mut bytes) = (vec![root.to_path_buf()], 0_u64);
+    let mut waiting = vec![root.to_path_buf()];
+    let mut bytes = 0_u64;
     while let Some(directory) = waiting.pop() {
         for entry in fs::read_dir(&directory).into_iter().flatten().flatten() {
             let Ok(metadata) = entry.metadata() else { continue };
@@ -248,7 +249,8 @@ pub(super) fn unique_name() -> String {
 /// most two directories are open at once, regardless of depth.
 fn remove_tree(path: &Path) -> io::Result<()> {
     let parent = path.parent().ok_or_else(|| io::Error::other("cannot remove the root directory"))?;
-    let (unique, mut serial) = (unique_name(), 0_u64);
+    let unique = unique_name();
+    let mut serial = 0_u64;
     let mut waiting = vec![path.to_path_buf()];
     while let Some(directory) = waiting.pop() {
         let entries = match std::fs::read_dir(&directory) {

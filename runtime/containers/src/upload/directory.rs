@@ -10,7 +10,8 @@ impl Store {
     /// Copies the manifest and the blobs of an upload into `directory`.
     pub fn export_blobs(&self, digest: &str, directory: &Path) -> io::Result<()> {
         for blob in self.manifest(digest)?.blobs().into_keys() {
-            let (source, target) = (self.blob_path(blob)?, directory.join(blob));
+            let source = self.blob_path(blob)?;
+            let target = directory.join(blob);
             if !target.exists() {
                 fs::hard_link(&source, &target).or_else(|_| fs::copy(&source, &target).map(drop))?;
             }

@@ -103,7 +103,8 @@ impl MergeTarget {
         if !self.has_base() {
             return Ok(());
         }
-        let (base, path) = (self.merge_base(&Tree::open(&self.data)?)?, copy.join(BACKUP_BASE_FILE));
+        let base = self.merge_base(&Tree::open(&self.data)?)?;
+        let path = copy.join(BACKUP_BASE_FILE);
         let modified = copy.metadata()?.modified()?;
         remove(&path)?;
         File::options().write(true).create_new(true).mode(0o600).open(path)?.write_all(&base.encode())?;
@@ -127,7 +128,8 @@ impl MergeTarget {
         // conflicting files.
         let last = LastMerge { digest: String::new(), sequence: u64::MAX, keeps: true, replaces: false };
         self.write(LAST_MERGE_FILE, &serde_json::to_vec(&last)?)?;
-        let (root, modified) = (File::open(&self.data)?, self.data.metadata()?.modified()?);
+        let root = File::open(&self.data)?;
+        let modified = self.data.metadata()?.modified()?;
         fs::remove_file(path)?;
         root.set_modified(modified)?;
         root.sync_all()
@@ -137,8 +139,8 @@ impl MergeTarget {
     pub fn preview_merge(&self, upload: &Manifest) -> io::Result<[PathSample; 2]> {
         let tree = Tree::open(&self.data)?;
         let base = self.merge_base_for(&tree, upload)?;
-        let (plan, mut deleted) =
-            (MergePlan::new(&tree, &base, &upload.merge_over(&base), false)?, PathSample::default());
+        let plan = MergePlan::new(&tree, &base, &upload.merge_over(&base), false)?;
+        let mut deleted = PathSample::default();
         let is_file = |path: &str| base.entries.get(path).is_some_and(|entry| !entry.is_directory());
         plan.removals.iter().filter(|(path, _)| is_file(path)).for_each(|(path, _)| deleted.add(path));
         Ok([conflicting_paths(&plan), deleted])
@@ -146,7 +148,8 @@ impl MergeTarget {
 
     /// The files at or below a path that did not come from an upload.
     pub fn locally_written_files(&self, path: &str) -> io::Result<PathSample> {
-        let (tree, mut written) = (Tree::open(&self.data)?, PathSample::default());
+        let tree = Tree::open(&self.data)?;
+        let mut written = PathSample::default();
         tree.visit_changed_files(&self.merge_base(&tree)?, path, &mut |path| written.add(path))?;
         Ok(written)
     }
@@ -160,7 +163,8 @@ impl MergeTarget {
         snapshot: impl FnOnce() -> io::Result<()>,
     ) -> io::Result<PathSample> {
         let tree = Tree::open(&self.data)?;
-        let (upload, policy) = (store.manifest(&spec.digest)?, self.conflict_policy(spec));
+        let upload = store.manifest(&spec.digest)?;
+        let policy = self.conflict_policy(spec);
         let base = self.merge_base_for(&tree, &upload)?;
         let mut new = upload.merge_over(&base);
         let plan = MergePlan::new(&tree, &base, &new, policy == OnConflict::Replace)?;
@@ -225,7 +229,8 @@ impl MergeTarget {
         let Some(journal) = manifest(JOURNAL_FILE)? else { return Ok(base) };
         let paths: BTreeSet<String> = base.entries.keys().chain(journal.entries.keys()).cloned().collect();
         for path in paths.into_iter().filter(|path| !path.is_empty()) {
-            let (before, desired) = (base.entries.get(&path), journal.entries.get(&path));
+            let before = base.entries.get(&path);
+            let desired = journal.entries.get(&path);
             if entry_content(before) == entry_content(desired) {
                 continue;
             }

@@ -118,7 +118,8 @@ impl<'a> Planner<'a> {
             return Ok(());
         }
         self.report_conflict(file, file.to_owned());
-        let (base, new) = (self.base, self.new);
+        let base = self.base;
+        let new = self.new;
         let listed = files
             .iter()
             .filter_map(|file| base.entries.get_key_value(file).or(new.entries.get_key_value(file)));

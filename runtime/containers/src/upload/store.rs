@@ -71,13 +71,15 @@ impl Store {
 
     /// Stores a manifest, or restarts its garbage collection grace period, and returns its digest.
     pub fn add_manifest(&self, bytes: &[u8]) -> io::Result<String> {
-        let (manifest, digest) = (Manifest::decode(bytes)?, digest(bytes));
+        let manifest = Manifest::decode(bytes)?;
+        let digest = digest(bytes);
         // The limit is doubled, because a manifest holds mount points as well as the user's files.
         if manifest.entries.len() > 2 * FILES_MAX || manifest.bytes() > BYTES_MAX {
             return Err(io::Error::new(io::ErrorKind::InvalidData, "the upload is too large"));
         }
         let _gc_guard = lock(&self.gc_lock);
-        let (staged, path) = (self.temp_path()?, self.path(MANIFESTS_DIR, &digest)?);
+        let staged = self.temp_path()?;
+        let path = self.path(MANIFESTS_DIR, &digest)?;
         let written = File::create_new(&staged).and_then(|mut file| {
             file.write_all(bytes)?;
             file.sync_all()?;
@@ -99,18 +101,18 @@ impl Store {
 
     /// The blobs of a stored manifest that are missing locally. Fails if they would not fit on the disk.
     pub fn missing_blobs(&self, digest: &str) -> io::Result<Vec<String>> {
-        let (manifest, blobs) = (self.manifest(digest)?, self.directory.join(BLOBS_DIR));
+        let manifest = self.manifest(digest)?;
+        let blobs = self.directory.join(BLOBS_DIR);
         let mut missing = manifest.blobs();
         missing.retain(|blob, _| !blobs.join(blob).exists());
         let disk = rustix::fs::statvfs(&self.directory)?;
         let [free, total] = [disk.f_bavail, disk.f_blocks].map(|blocks| blocks.saturating_mul(disk.f_frsize));
-        let (needed, available) = (
-            missing.values().copied().fold(0, u64::saturating_add),
-            free.saturating_sub(RESERVE_BYTES.min(total / 20)),
-        );
+        let needed = missing.values().copied().fold(0, u64::saturating_add);
+        let available = free.saturating_sub(RESERVE_BYTES.min(total / 20));
         if needed > available {
-            let (needed, available, path) =
-                (needed.div_ceil(1 << 20), available >> 20, self.directory.display());
+            let needed = needed.div_ceil(1 << 20);
+            let available = available >> 20;
+            let path = self.directory.display();
             let message = format!(
                 "not enough disk space: the files need {needed} MiB, and {path} has {available} MiB available"
             );
@@ -137,7 +139,8 @@ impl Store {
 
     /// Returns the path of the immutable directory tree for a stored upload, building it on first use.
     pub fn ensure_tree(&self, digest: &str) -> io::Result<PathBuf> {
-        let (path, _building) = (self.path(TREES_DIR, digest)?, lock(&self.build_lock));
+        let path = self.path(TREES_DIR, digest)?;
+        let _building = lock(&self.build_lock);
         if !path.exists() {
             let staged = self.temp_path()?;
             let target = MergeTarget {

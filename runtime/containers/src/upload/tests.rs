@@ -32,7 +32,8 @@ impl Volume {
     fn upload(&self, files: &str, mode: u32) -> String {
         let metadata = self.directory.path().metadata().expect("it exists");
         let owner = (metadata.uid(), metadata.gid());
-        let (mut manifest, mut receiver) = (Manifest::default(), self.store.receive().expect("a receiver"));
+        let mut manifest = Manifest::default();
+        let mut receiver = self.store.receive().expect("a receiver");
         let directory = Entry { content: Content::Directory, mode: 0o755, owner };
         manifest.entries.insert(String::new(), directory.clone());
         for (path, text) in files.split_whitespace().filter_map(|file| file.split_once('=')) {
@@ -150,7 +151,8 @@ fn changes_of_the_project_apply_where_the_container_has_made_none() {
         ("file=", "file=2", "file=", "", "file=2", None),
     ] {
         for policy in [OnConflict::Reject, OnConflict::Keep, OnConflict::Replace] {
-            let (volume, case) = (Volume::new(), format!("{first}, {container}, {second}, {policy:?}"));
+            let volume = Volume::new();
+            let case = format!("{first}, {container}, {second}, {policy:?}");
             volume.deploy(first, OnConflict::Reject);
             volume.write(container);
             let before = volume.files();
@@ -232,7 +234,8 @@ fn a_link_of_the_container_is_not_followed() {
 
 #[test]
 fn an_interrupted_merge_can_be_completed_or_undone() {
-    let (old, new) = ("a=1 b=1 c=1 d/e=1", "a=2 b=2 d=2 f=2");
+    let old = "a=1 b=1 c=1 d/e=1";
+    let new = "a=2 b=2 d=2 f=2";
     for next in [old, new] {
         let volume = Volume::new();
         volume.deploy(old, OnConflict::Reject);
@@ -250,8 +253,8 @@ fn an_interrupted_merge_can_be_completed_or_undone() {
 fn garbage_collection_keeps_retained_and_recent_uploads() {
     let volume = Volume::new();
     let [kept, unused] = ["a=1 b=2", "a=1 b=3"].map(|files| volume.upload(files, 0o644));
-    let (tree, retained) =
-        (volume.store.ensure_tree(&unused).expect("a tree"), BTreeSet::from([kept.clone()]));
+    let tree = volume.store.ensure_tree(&unused).expect("a tree");
+    let retained = BTreeSet::from([kept.clone()]);
     volume.store.collect(&retained, &BTreeSet::new(), Duration::from_secs(60)).expect("no error");
     assert_eq!(fs::read_to_string(tree.join("b")).expect("a file"), "3");
     volume.store.collect(&retained, &BTreeSet::new(), Duration::ZERO).expect("no error");
@@ -295,7 +298,8 @@ proptest! {
 
     #[test]
     fn a_merge_never_loses_a_file_of_the_container(first in trees(), written in trees(), second in trees()) {
-        let (untouched, volume) = (Volume::new(), Volume::new());
+        let untouched = Volume::new();
+        let volume = Volume::new();
         untouched.deploy(&first, OnConflict::Reject);
         prop_assert_eq!((untouched.deploy(&second, OnConflict::Reject), untouched.files()), (String::new(), second.clone()));
 
@@ -312,7 +316,8 @@ proptest! {
 #[test]
 fn a_restored_backup_takes_the_changes_of_the_project_and_keeps_those_of_the_container() {
     for policy in [OnConflict::Reject, OnConflict::Replace] {
-        let (original, mut restored) = (Volume::new(), Volume::new());
+        let original = Volume::new();
+        let mut restored = Volume::new();
         original.deploy("db=1 seed=1", policy);
         restored.target.is_restored = true;
         restored.write("db=mine seed=1");

@@ -127,8 +127,8 @@ impl Tree {
     }
 
     pub(super) fn open_directory(&self, path: &str) -> io::Result<Option<OwnedFd>> {
-        let (path, resolve_flags) =
-            (if path.is_empty() { "." } else { path }, ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS);
+        let path = if path.is_empty() { "." } else { path };
+        let resolve_flags = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
         match openat2(&self.0, path, DIRECTORY_FLAGS, Mode::empty(), resolve_flags) {
             Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP) => Ok(None),
             opened => Ok(Some(opened?)),

@@ -162,7 +162,8 @@ mod tests {
     #[test]
     fn an_anonymous_volume_is_removed_with_its_container() {
         let directory = tempfile::tempdir().unwrap();
-        let (files, mounts) = (directory.path().join("volumes"), directory.path().join("mounts"));
+        let files = directory.path().join("volumes");
+        let mounts = directory.path().join("mounts");
         let volumes = Arc::new(VolumeStore::open(files, mounts).unwrap());
         let ready = |container, target| {
             volumes

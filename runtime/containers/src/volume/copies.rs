@@ -31,7 +31,8 @@ impl VolumeStore {
                 list_volume_names(&self.directory.join(directory)),
             )?);
         }
-        let (mut found, mounts) = (BTreeMap::new(), MountTable::read());
+        let mut found = BTreeMap::new();
+        let mounts = MountTable::read();
         for name in names.into_iter().filter(|name| validate_name(name).is_ok()) {
             let mut copies = self.read_copies(&name, false)?;
             let data = self.path(&name).join(DATA_DIR);
@@ -159,10 +160,8 @@ impl VolumeStore {
     pub fn begin_incoming(&self, name: &str, generation: u64, base: u64) -> Result<PathBuf> {
         validate_name(name)?;
         let _changing = self.lock_changes();
-        let (path, base) = (
-            self.copy_path(name, CopyLocation::Incoming, generation),
-            self.copy_path(name, CopyLocation::Stale, base),
-        );
+        let path = self.copy_path(name, CopyLocation::Incoming, generation);
+        let base = self.copy_path(name, CopyLocation::Stale, base);
         let result = if !path.exists() && base.exists() {
             rename_durably(&base, &path)
         } else {

@@ -102,10 +102,8 @@ fn copy_children(from: &OwnedFd, to: &OwnedFd, path: &Path, links: &mut HardLink
 /// Creates a hard link to the file at `first`. Symlinks are not followed, because a container may have changed the tree
 /// below `root`.
 fn create_hard_link(root: &OwnedFd, first: &Path, to: &OwnedFd, name: &std::ffi::CStr) -> Result<(), Errno> {
-    let (parent, resolve_flags) = (
-        Path::new(".").join(first.parent().ok_or(Errno::INVAL)?),
-        ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS,
-    );
+    let parent = Path::new(".").join(first.parent().ok_or(Errno::INVAL)?);
+    let resolve_flags = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
     let parent = openat2(root, parent, directory_flags(), Mode::empty(), resolve_flags)?;
     linkat(parent, first.file_name().ok_or(Errno::INVAL)?, to, name, AtFlags::empty())
 }
@@ -124,7 +122,8 @@ fn copy_file(from: &OwnedFd, to: &OwnedFd, name: &std::ffi::CStr) -> io::Result<
     let flags = OFlags::CREATE | OFlags::EXCL | OFlags::WRONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let copy = openat(to, name, flags, Mode::from_raw_mode(0o600))?;
     if ioctl_ficlone(&copy, &source).is_err() {
-        let (mut source, mut copy) = (File::from(source.try_clone()?), File::from(copy.try_clone()?));
+        let mut source = File::from(source.try_clone()?);
+        let mut copy = File::from(copy.try_clone()?);
         io::copy(&mut source, &mut copy)?;
     }
     copy_metadata(&source, &copy)

@@ -335,7 +335,8 @@ impl VolumeStore {
     /// Unmounts a container's volumes on the host. A started container keeps its own mounts. If a server does not
     /// respond, the unmount continues in a background thread.
     pub fn unmount(&self, container: &str) {
-        let (mount_dir, container) = (self.mounts.join(container), container.to_owned());
+        let mount_dir = self.mounts.join(container);
+        let container = container.to_owned();
         // Avoid spawning a thread in the common case that the container has no volumes on other file systems.
         if !mount_dir.exists() {
             return;
@@ -440,8 +441,8 @@ impl VolumeStore {
             let reason = format!("a file system is mounted on {}; unmount it first", mount.display());
             return io_context(name, "remove it", Err(io::Error::other(reason)));
         }
-        let (trash, generation) =
-            (self.temp_path(), self.record(name)?.map_or(0, |record| record.generation));
+        let trash = self.temp_path();
+        let generation = self.record(name)?.map_or(0, |record| record.generation);
         io_context(name, "remove it", fs::rename(self.path(name), &trash))?;
         if generation != 0 {
             io_context(name, "record its removal", self.note_removal(name, generation))?;
@@ -478,7 +479,8 @@ impl VolumeStore {
 
     /// Deletes a snapshot.
     pub fn remove_snapshot(&self, name: &str, snapshot: &str) -> Result<()> {
-        let (changing, trash) = (self.lock_changes(), self.temp_path());
+        let changing = self.lock_changes();
+        let trash = self.temp_path();
         io_context(name, "remove its snapshot", fs::rename(self.snapshot_path(name, snapshot)?, &trash))?;
         drop(changing);
         io_context(name, "remove its snapshot", fs::remove_dir_all(trash))
@@ -500,7 +502,8 @@ impl VolumeStore {
     /// [`Error::NotFound`], [`Error::NoSnapshot`], [`Error::InUse`].
     pub fn restore(&self, name: &str, snapshot: &str, users: impl FnOnce() -> Vec<String>) -> Result<()> {
         let _changing = self.lock_changes();
-        let (from, volume) = (self.snapshot_path(name, snapshot)?, self.get(name)?);
+        let from = self.snapshot_path(name, snapshot)?;
+        let volume = self.get(name)?;
         self.ensure_unused(name, users)?;
         self.copy(name, &from, |created| {
             let cwd = rustix::fs::CWD;
@@ -708,7 +711,8 @@ mod tests {
         let files = directory.path().join("files");
         fs::create_dir(&files).unwrap();
         fs::write(files.join("file"), "theirs").unwrap();
-        let (spec, srv) = (bound(&files), BTreeSet::from(["srv".to_owned()]));
+        let spec = bound(&files);
+        let srv = BTreeSet::from(["srv".to_owned()]);
         let (path, hold) = volumes.prepare_volume("srv", &spec, ("c1", "/srv"), None, (0, 0)).unwrap();
         assert!(matches!(volumes.remove("srv", nobody), Err(Error::InUse { .. })));
         let (other, _) = volumes.prepare_volume("srv", &plain(), ("c2", "/srv"), None, (0, 0)).unwrap();
@@ -721,7 +725,8 @@ mod tests {
         drop(hold);
 
         // If a daemon is killed meanwhile, the other volume stays mounted.
-        let (volumes_at, mounts) = (directory.path().join("volumes"), directory.path().join("mounts"));
+        let volumes_at = directory.path().join("volumes");
+        let mounts = directory.path().join("mounts");
         let volumes = Arc::new(VolumeStore::open(volumes_at, mounts.clone()).unwrap());
         assert_eq!(list_file_names(&mounts).unwrap(), [""; 0]);
         let differs =
@@ -834,7 +839,8 @@ mod tests {
             return;
         }
         let (directory, volumes) = temp_store();
-        let (upper, lower) = (directory.path().join("upper"), directory.path().join("lower"));
+        let upper = directory.path().join("upper");
+        let lower = directory.path().join("lower");
         fs::create_dir_all(lower.join("usr/share/www")).unwrap();
         fs::create_dir_all(upper.join("usr/share/www")).unwrap();
         symlink("usr/share", lower.join("srv")).unwrap();

@@ -26,7 +26,8 @@ const IGNORED_OPTIONS: [&str; 11] =
 /// Mounts the file system on a directory. If a server does not respond, this blocks as long as the kernel
 /// waits, which can be minutes.
 pub fn mount_file_system(files: &FileSystem<'_>, at: &Path) -> io::Result<()> {
-    let (mut flags, mut data) = (MsFlags::empty(), Vec::new());
+    let mut flags = MsFlags::empty();
+    let mut data = Vec::new();
     for option in &files.options {
         match KERNEL_FLAGS.iter().find(|(name, _)| name == option) {
             Some((_, flag)) => flags |= *flag,

@@ -71,7 +71,8 @@ impl VolumeStore {
     /// Prepares a copy of the volume files in `data`, which uses reflinks if the file system has them.
     pub fn begin_staging(self: &Arc<Self>, name: &str, data: &Path) -> io::Result<StagedCopy> {
         let uploads = self.upload_target(name).map_err(io::Error::other)?;
-        let (copy, total_bytes) = (self.create_temporary_copy()?, measure_tree(data)?.bytes);
+        let copy = self.create_temporary_copy()?;
+        let total_bytes = measure_tree(data)?.bytes;
         let mut scanner = Scanner::open(data)?;
         if copy.try_reflink().unwrap_or(false) {
             scanner.clone_files_into(&copy.data())?;
@@ -94,7 +95,8 @@ impl StagedCopy {
         // Block upload merges during the final round, because they write to the volume even when no container does.
         let _merging =
             (!is_live).then(|| self.store.merge_lock.lock().unwrap_or_else(PoisonError::into_inner));
-        let (mut copied, mut checked) = (0, 0);
+        let mut copied = 0;
+        let mut checked = 0;
         self.scanner.scan_round(is_live, &mut |change| {
             copied += if let Change::Data { bytes, .. } = &change { bytes.len() as u64 } else { 0 };
             if copied - checked >= SPACE_CHECK_BYTES {

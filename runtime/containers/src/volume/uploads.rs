@@ -12,7 +12,8 @@ impl VolumeStore {
     pub fn upload_target(&self, name: &str) -> Result<Option<MergeTarget>> {
         validate_name(name)?;
         let record = self.record(name)?.filter(|record| !record.imported && record.options.is_empty());
-        let (data, records) = (self.path(name).join(DATA_DIR), self.path(name).join(UPLOAD_DIR));
+        let data = self.path(name).join(DATA_DIR);
+        let records = self.path(name).join(UPLOAD_DIR);
         Ok(record.map(|record| MergeTarget { data, records_dir: records, is_restored: record.unpacked }))
     }
 
@@ -20,7 +21,8 @@ impl VolumeStore {
     pub fn check_snapshot_space(&self, name: &str) -> Result<()> {
         const REFLINK_FS_MAGICS: [u32; 2] = [0x5846_5342, 0x9123_683e]; // XFS and btrfs
         let check = |data: &Path| {
-            let (disk, needed) = (rustix::fs::statfs(data)?, super::sync::measure_tree(data)?.bytes);
+            let disk = rustix::fs::statfs(data)?;
+            let needed = super::sync::measure_tree(data)?.bytes;
             let free = disk.f_bavail.saturating_mul(disk.f_frsize as u64);
             if needed <= free || REFLINK_FS_MAGICS.contains(&(disk.f_type as u32)) {
                 return Ok(());
@@ -46,7 +48,8 @@ impl VolumeStore {
             return Ok(());
         };
         let snapshot = || self.snapshot(name, &format!("before-upload-{now_ms}")).map_err(io::Error::other);
-        let (policy, merged) = (target.conflict_policy(upload), target.merge(store, upload, snapshot));
+        let policy = target.conflict_policy(upload);
+        let merged = target.merge(store, upload, snapshot);
         let conflicts = io_context(name, &format!("copy {} into it", upload.path), merged)?;
         match (conflicts.count, policy) {
             (0, _) => Ok(()),

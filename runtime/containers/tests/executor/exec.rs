@@ -60,7 +60,8 @@ pub fn exec_runs_a_process_in_the_container(bench: &mut Bench) {
     // An exec process that is still running is killed when the main process exits.
     let executor = bench.executor.clone();
     let null = || OwnedFd::from(File::open("/dev/null").unwrap());
-    let (hanging, exec_target) = (exec(&["hang"]), id.clone());
+    let hanging = exec(&["hang"]);
+    let exec_target = id.clone();
     bench.runtime.spawn(async move { executor.exec(&exec_target, hanging, [null(), null(), null()]).await });
     bench.wait(async {
         while bench.executor.stats(&id).await.is_ok_and(|usage| usage.pids == 1) {
@@ -211,7 +212,8 @@ fn an_exec_process_can_be_signaled_and_listed(bench: &mut Bench) {
     let listed = bench.wait(bench.executor.processes(&id)).unwrap();
     let commands: Vec<(i32, &str)> =
         listed.iter().map(|process| (process.pid, process.command.as_str())).collect();
-    let (first, exec_target) = (bench.pid(&id), execution.pid());
+    let first = bench.pid(&id);
+    let exec_target = execution.pid();
     assert_eq!(commands, [(first, "/bin/inside inside hang"), (exec_target, "/bin/inside inside obey")]);
     assert!(listed.iter().all(|process| process.uid == 0 && process.tty.is_none()), "{listed:?}");
     bench.wait(bench.executor.signal(&id, exec_target, 15)).unwrap();

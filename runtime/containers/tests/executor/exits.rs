@@ -57,7 +57,8 @@ pub fn a_process_that_ignores_the_stop_signal_is_killed_after_its_grace_period(b
 
 fn a_later_stop_shortens_the_wait_of_an_earlier_one(bench: &mut Bench) {
     let id = bench.begin(&["hang"]);
-    let (hour, grace) = (Duration::from_secs(3600), Duration::from_secs(1));
+    let hour = Duration::from_secs(3600);
+    let grace = Duration::from_secs(1);
     let earlier = async { tokio::time::timeout(grace, bench.executor.stop(&id, hour)).await };
     assert!(bench.wait(earlier).is_err(), "it has ended by itself");
     let begun = Instant::now();

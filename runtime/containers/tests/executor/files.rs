@@ -165,7 +165,8 @@ fn monitoring_agents_can_mount_host_files(bench: &mut Bench) {
 
 fn mounts_propagate_as_requested(bench: &mut Bench) {
     use nix::mount::{MntFlags, MsFlags, mount, umount2};
-    let (fixture, none) = (bench.directory.path().join("shared"), None::<&str>);
+    let fixture = bench.directory.path().join("shared");
+    let none = None::<&str>;
     fs::create_dir(&fixture).unwrap();
     mount(Some("tmpfs"), &fixture, Some("tmpfs"), MsFlags::empty(), none).unwrap();
     mount(none, &fixture, none, MsFlags::MS_SHARED, none).unwrap();

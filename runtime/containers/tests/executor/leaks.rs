@@ -60,7 +60,8 @@ fn daemons_killed_at_random_leave_nothing_behind(bench: &mut Bench) {
     let setting = |name: &str, default_value: u64| {
         std::env::var(name).map_or(default_value, |text| text.parse().expect("a number"))
     };
-    let (wanted, seed) = (setting("LEAKS", 60), setting("SEED", 1));
+    let wanted = setting("LEAKS", 60);
+    let seed = setting("SEED", 1);
     let mut random = Random(seed);
     let state = || {
         let namespaces: BTreeSet<_> =
@@ -68,7 +69,8 @@ fn daemons_killed_at_random_leave_nothing_behind(bench: &mut Bench) {
         (fs::read_dir("/proc/self/fd").unwrap().count(), namespaces.len())
     };
     let before = state();
-    let (mut starts, mut deaths) = (0, 0);
+    let mut starts = 0;
+    let mut deaths = 0;
     while starts < wanted {
         let config = &bench.config;
         let mut daemon = Command::new(std::env::current_exe().unwrap())

@@ -154,7 +154,8 @@ fn a_program_whose_file_asks_for_a_capability_runs(bench: &mut Bench) {
     }
     for user in ["", "web"] {
         let mut request = bench.request(&["exit", "3"]);
-        (request.args[0], request.user) = ("/bin/ping".into(), user.into());
+        request.args[0] = "/bin/ping".into();
+        request.user = user.into();
         assert_eq!(bench.run(request).0, 3, "user {user:?}");
     }
 }
@@ -215,7 +216,9 @@ fn a_container_on_its_nodes_network_sees_the_nodes_interfaces_and_names(bench: &
         listed.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect()
     };
     // Other tests may add and remove interfaces meanwhile.
-    let (before, output, after) = (interfaces(), on_host(&["interfaces"]), interfaces());
+    let before = interfaces();
+    let output = on_host(&["interfaces"]);
+    let after = interfaces();
     for name in before.intersection(&after) {
         assert!(output.lines().any(|found| found == name), "{name} is missing from\n{output}");
     }

@@ -26,7 +26,8 @@ fn start_ready(bench: &Bench, request: ContainerRequest) -> String {
 fn a_sandbox_outlives_its_containers_and_the_daemon(bench: &mut Bench) {
     let [one, other] = [(); 2].map(|()| {
         let mut request = bench.request(&["obey"]);
-        (request.sandbox, request.options.fs_group) = (Some("task".into()), Some(40));
+        request.sandbox = Some("task".into());
+        request.options.fs_group = Some(40);
         for (name, in_memory) in [("disk", false), ("memory", true)] {
             let (name, target) = (name.to_owned(), format!("/{name}"));
             let mount = ScratchMount { name, target, in_memory, size_bytes: 64 << 10, read_only: false };
@@ -37,7 +38,8 @@ fn a_sandbox_outlives_its_containers_and_the_daemon(bench: &mut Bench) {
         start_ready(bench, request)
     });
     let ipc = |bench: &Bench, id: &str| fs::read_link(format!("/proc/{}/ns/ipc", bench.pid(id))).unwrap();
-    let (namespace, shared) = (ipc(bench, &other), ["/disk/a", "/memory/a", "/dev/shm/a"]);
+    let namespace = ipc(bench, &other);
+    let shared = ["/disk/a", "/memory/a", "/dev/shm/a"];
     assert_ne!(namespace, fs::read_link("/proc/self/ns/ipc").unwrap());
     shared.iter().for_each(|path| fs::write(inside(bench, &other, path), "x").unwrap());
     fs::write(inside(bench, &one, "/layer"), "x").unwrap();
@@ -65,14 +67,16 @@ fn a_sandbox_outlives_its_containers_and_the_daemon(bench: &mut Bench) {
     bench.wait(bench.executor.stop(&one, TIMEOUT)).unwrap();
     bench.wait(bench.executor.close_sandbox("task")).unwrap();
     assert_eq!(bench.wait(logs.next()), None);
-    let (root, run) = (&bench.config.root_dir, &bench.config.run_dir);
+    let root = &bench.config.root_dir;
+    let run = &bench.config.run_dir;
     for path in [root.join(".sandboxes"), run.join(".sandboxes"), run.join(".memory")] {
         assert!(!path.exists(), "{path:?}");
     }
 }
 
 fn a_subpath_never_leaves_its_volume(bench: &mut Bench) {
-    let (volume, outside) = (bench.directory.path().join("volume"), bench.directory.path().join("outside"));
+    let volume = bench.directory.path().join("volume");
+    let outside = bench.directory.path().join("outside");
     [&volume, &outside].into_iter().for_each(|path| fs::create_dir(path).unwrap());
     for (name, target) in
         [("absolute", outside.to_str().unwrap()), ("relative", "../outside"), ("inner", "a")]
@@ -151,7 +155,8 @@ fn hooks_run_once_and_cannot_outlast_the_grace_period(bench: &mut Bench) {
 fn a_non_root_container_does_not_start_as_root(bench: &mut Bench) {
     for (user, starts) in [("", false), ("root:www", false), ("web", true)] {
         let mut request = bench.request(&["exit", "0"]);
-        (request.user, request.options.run_as_non_root) = (user.into(), true);
+        request.user = user.into();
+        request.options.run_as_non_root = true;
         let result = bench.start(request).map(drop).map_err(|error| error.to_string().contains("non-root"));
         assert_eq!(result, if starts { Ok(()) } else { Err(true) }, "{user}");
     }

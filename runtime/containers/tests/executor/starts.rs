@@ -135,7 +135,8 @@ fn an_init_reaps_and_passes_signals_on(bench: &mut Bench) {
     assert_eq!((exit.code, exit.signal), (7, None));
     // PID 1 has no more privileges than the main process, and does not reveal host paths.
     let mut request = bench.request(&["hang"]);
-    (request.init, request.user) = (true, "web".into());
+    request.init = true;
+    request.user = "web".into();
     let id = bench.start(request).unwrap();
     let about = |what| fs::read_to_string(format!("/proc/{}/{what}", bench.pid(&id))).unwrap();
     assert_eq!(about("cmdline").trim_end_matches('\0'), "rswarm-init");
@@ -146,7 +147,8 @@ fn an_init_reaps_and_passes_signals_on(bench: &mut Bench) {
     bench.wait(bench.executor.kill(&id, 10)).unwrap();
     assert_eq!(bench.wait(bench.executor.wait(&id)).unwrap().code, 128 + 10);
     let mut request = bench.request(&[]);
-    (request.init, request.args) = (true, vec!["/foo".into()]);
+    request.init = true;
+    request.args = vec!["/foo".into()];
     match bench.start(request) {
         Err(Error::Start { code: 127, message }) => assert!(message.contains("no such file"), "{message}"),
         other => panic!("{other:?}"),

@@ -61,7 +61,8 @@ fn a_containers_own_terminal_is_attached_to(bench: &mut Bench) {
     let mut request = bench.request(&["terminal"]);
     // External runtimes do not use rswarm's init, and a process that is PID 1 ignores Ctrl-C.
     let init = bench.config.runtime.is_none();
-    (request.tty, request.init) = (true, init);
+    request.tty = true;
+    request.init = init;
     let id = bench.start(request).unwrap();
     bench.wait_for_output(&id, "24x80 on /dev/pts/0\r");
     let (mut attached, mut reader) = listen(bench, &id);

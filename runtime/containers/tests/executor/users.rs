@@ -59,7 +59,8 @@ fn root_in_a_user_namespace_has_no_privileges_outside(bench: &mut Bench) {
     fs::set_permissions(&outside, fs::Permissions::from_mode(0o755)).unwrap();
     for (user, uid) in [("", 0), ("web", 33)] {
         let mut request = bench.request(&["hang"]);
-        (request.options.userns, request.user) = (Userns::Auto, user.into());
+        request.options.userns = Userns::Auto;
+        request.user = user.into();
         let id = bench.start(request).unwrap();
         let base = first(bench, &id);
         let (uid, gid) = (base + uid, base + if uid == 0 { 0 } else { 34 });
@@ -90,7 +91,8 @@ fn root_in_a_user_namespace_has_no_privileges_outside(bench: &mut Bench) {
         bench.wait(bench.executor.stop(&id, Duration::ZERO)).unwrap();
     }
     let mut request = bench.request(&["who"]);
-    (request.options.userns, request.user) = (Userns::Auto, "70000".into());
+    request.options.userns = Userns::Auto;
+    request.user = "70000".into();
     match bench.start(request) {
         Err(Error::Start { message, .. }) => {
             assert!(message.contains("user or group 70000 is not mapped"), "{message}")
@@ -201,12 +203,15 @@ fn the_default_profile_applies_in_a_user_namespace(bench: &mut Bench) {
     assert_eq!((code, output.as_str()), (0, "mount EPERM\nhostname EPERM\nnetwork EPERM\nnode EPERM\n"));
     // An init and a terminal work as usual.
     let mut request = bench.request(&["orphans"]);
-    (request.options.userns, request.init) = (Userns::Auto, true);
+    request.options.userns = Userns::Auto;
+    request.init = true;
     let id = bench.start(request).unwrap();
     bench.wait_for_output(&id, "ready");
     assert_eq!(bench.wait(bench.executor.stop(&id, TIMEOUT)).unwrap().unwrap().code, 7);
     let mut request = bench.request(&["terminal"]);
-    (request.options.userns, request.tty, request.user) = (Userns::Auto, true, "web".into());
+    request.options.userns = Userns::Auto;
+    request.tty = true;
+    request.user = "web".into();
     let id = bench.start(request).unwrap();
     bench.wait_for_output(&id, "24x80 on /dev/pts/0\r");
 }

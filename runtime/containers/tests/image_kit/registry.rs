@@ -136,10 +136,13 @@ impl Registry {
     fn listen(tls: Option<Arc<rustls::ServerConfig>>, root: Option<String>) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let registry = Self { address: listener.local_addr().unwrap(), state: Arc::default(), root };
-        let (state, base) = (registry.state.clone(), registry.base());
+        let state = registry.state.clone();
+        let base = registry.base();
         std::thread::spawn(move || {
             for stream in listener.incoming() {
-                let (state, tls, base) = (state.clone(), tls.clone(), base.clone());
+                let state = state.clone();
+                let tls = tls.clone();
+                let base = base.clone();
                 std::thread::spawn(move || {
                     let stream = stream?;
                     match tls {
@@ -211,7 +214,8 @@ struct ParsedRequest {
 }
 
 fn read<S: Read>(stream: &mut io::BufReader<S>) -> io::Result<ParsedRequest> {
-    let (mut request, mut first) = (ParsedRequest::default(), true);
+    let mut request = ParsedRequest::default();
+    let mut first = true;
     loop {
         let mut line = String::new();
         if stream.read_line(&mut line)? == 0 {
@@ -224,7 +228,8 @@ fn read<S: Read>(stream: &mut io::BufReader<S>) -> io::Result<ParsedRequest> {
                 request.method = fields.next().unwrap_or_default();
                 let target = fields.next().unwrap_or_default();
                 let (path, query) = target.split_once('?').unwrap_or((&target, ""));
-                (request.path, request.query) = (path.to_owned(), query.to_owned());
+                request.path = path.to_owned();
+                request.query = query.to_owned();
                 first = false;
             }
             _ if line.is_empty() => break,

@@ -105,7 +105,8 @@ fn a_lookup_waits_out_a_short_rate_limit() {
 #[test]
 fn the_remembered_failure_of_a_registry_names_the_image_that_was_asked_for() {
     let mute = TcpListener::bind("127.0.0.1:0").unwrap();
-    let (node, settings) = (Fixture::new(), RegistrySettings::default());
+    let node = Fixture::new();
+    let settings = RegistrySettings::default();
     let look_up = |name: &str| {
         let reference = format!("{}/{name}", mute.local_addr().unwrap()).parse().unwrap();
         block_on(node.store.resolve_remote(&reference, &settings)).unwrap_err()

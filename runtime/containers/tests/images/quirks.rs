@@ -34,8 +34,9 @@ pub fn settings(registry: &Registry, directory: &tempfile::TempDir) -> RegistryS
 fn round_trip(registry: &Registry, quirks: Quirks) -> Result<(), Error> {
     registry.require_auth(Auth::Bearer("Basic dTpw".into()));
     registry.state.lock().unwrap().quirks = quirks;
-    let (directory, fixture, reference) =
-        (tempfile::tempdir().unwrap(), Fixture::new(), registry.reference("x:1"));
+    let directory = tempfile::tempdir().unwrap();
+    let fixture = Fixture::new();
+    let reference = registry.reference("x:1");
     let registries = settings(registry, &directory);
     fixture.load(docker_archive(&[&reference.to_string()], &small())).unwrap();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
@@ -58,8 +59,9 @@ fn a_placeholder_in_a_challenge_does_not_set_the_token_scope() {
     let push = Quirks { scope: Some("repository%3Ax%3Apull%2Cpush"), ..Quirks::default() };
     registry.require_auth(Auth::Bearer("Basic dTpw".into()));
     registry.state.lock().unwrap().quirks = push;
-    let (directory, fixture, reference) =
-        (tempfile::tempdir().unwrap(), Fixture::new(), registry.reference("x:1"));
+    let directory = tempfile::tempdir().unwrap();
+    let fixture = Fixture::new();
+    let reference = registry.reference("x:1");
     let registries = settings(&registry, &directory);
     fixture.load(docker_archive(&[&reference.to_string()], &small())).unwrap();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
@@ -119,8 +121,8 @@ fn a_self_signed_certificate_is_its_own_ca_but_not_for_other_names_or_dates() {
         }
     }
     // Trusting another registry's certificate does not validate this one.
-    let (registry, other) =
-        (Registry::start_self_signed("127.0.0.1", 4000), Registry::start_self_signed("127.0.0.1", 4000));
+    let registry = Registry::start_self_signed("127.0.0.1", 4000);
+    let other = Registry::start_self_signed("127.0.0.1", 4000);
     let directory = tempfile::tempdir().unwrap();
     let mut registries = settings(&other, &directory);
     let path = registries.ca_files.pop_first().unwrap().1;

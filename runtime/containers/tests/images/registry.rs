@@ -44,7 +44,8 @@ pub fn block_on<T>(work: impl Future<Output = T>) -> T {
 
 #[test]
 fn a_registry_with_tokens_over_tls_is_understood() {
-    let (registry, fixture) = (Registry::start_tls(), Fixture::new());
+    let registry = Registry::start_tls();
+    let fixture = Fixture::new();
     let directory = tempfile::tempdir().unwrap();
     let (digest, _) = registry.offer("x", "1", &two_layers());
     registry.require_auth(Auth::Bearer("Basic dTpw".into()));
@@ -108,7 +109,8 @@ fn a_login_is_checked_before_it_is_kept() {
 
 #[test]
 fn credential_helpers_are_asked() {
-    let (registry, fixture) = (Registry::start(), Fixture::new());
+    let registry = Registry::start();
+    let fixture = Fixture::new();
     registry.offer("x", "1", &small());
     registry.require_auth(Auth::Basic("Basic dTpw".into()));
     let directory = tempfile::tempdir().unwrap();
@@ -154,7 +156,8 @@ fn credential_helpers_are_asked() {
 #[test]
 fn a_repeatedly_interrupted_blob_is_resumed_until_complete() {
     for no_ranges in [false, true] {
-        let (registry, fixture) = (Registry::start(), Fixture::new());
+        let registry = Registry::start();
+        let fixture = Fixture::new();
         let (_, blobs) = registry.offer("x", "1", &two_layers());
         let path = format!("/v2/x/blobs/{}", blobs[0]);
         registry.state.lock().unwrap().no_ranges = no_ranges;
@@ -176,7 +179,8 @@ fn a_repeatedly_interrupted_blob_is_resumed_until_complete() {
 
 #[test]
 fn a_stalled_registry_is_retried_a_limited_number_of_times() {
-    let (registry, fixture) = (Registry::start(), Fixture::new());
+    let registry = Registry::start();
+    let fixture = Fixture::new();
     let (_, blobs) = registry.offer("x", "1", &two_layers());
     let path = format!("/v2/x/blobs/{}", blobs[0]);
     let registries =
@@ -194,13 +198,15 @@ fn a_stalled_registry_is_retried_a_limited_number_of_times() {
 
 #[test]
 fn a_registry_that_is_overloaded_is_retried_and_a_refusal_is_final() {
-    let (registry, fixture) = (Registry::start(), Fixture::new());
+    let registry = Registry::start();
+    let fixture = Fixture::new();
     registry.offer("x", "1", &small());
     registry.inject_faults("/v2/x/manifests/1", &[Fault::Status(503), Fault::Status(429), Fault::Cut(10)]);
     pull(&fixture, &registry.reference("x:1")).unwrap();
     assert_eq!(registry.requests("/manifests/1").len(), 4);
 
-    let (registry, fixture) = (Registry::start(), Fixture::new());
+    let registry = Registry::start();
+    let fixture = Fixture::new();
     registry.offer("x", "1", &small());
     registry.inject_faults("/v2/x/manifests/1", &[Fault::Status(403)]);
     let error = pull(&fixture, &registry.reference("x:1")).unwrap_err().to_string();
@@ -210,7 +216,8 @@ fn a_registry_that_is_overloaded_is_retried_and_a_refusal_is_final() {
 
 #[test]
 fn a_manifest_is_rejected_for_its_size_before_it_is_read() {
-    let (registry, fixture) = (Registry::start(), Fixture::new());
+    let registry = Registry::start();
+    let fixture = Fixture::new();
     let huge = vec![b' '; 5 << 20];
     let kind = "application/vnd.oci.image.manifest.v1+json".to_owned();
     registry.state.lock().unwrap().content.insert("/v2/x/manifests/1".into(), (kind, huge));
@@ -226,7 +233,9 @@ fn a_manifest_is_rejected_for_its_size_before_it_is_read() {
 
 #[test]
 fn blob_redirects_are_followed_without_forwarding_credentials() {
-    let (registry, elsewhere, fixture) = (Registry::start(), Registry::start(), Fixture::new());
+    let registry = Registry::start();
+    let elsewhere = Registry::start();
+    let fixture = Fixture::new();
     let (_, blobs) = registry.offer("x", "1", &two_layers());
     registry.require_auth(Auth::Basic("Basic dTpw".into()));
     let path = format!("/v2/x/blobs/{}", blobs[0]);
@@ -271,7 +280,8 @@ impl Real {
         let directory = tempfile::tempdir().unwrap();
         let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
         let host = format!("127.0.0.1:{port}");
-        let (at, config) = (directory.path().display(), directory.path().join("config.yml"));
+        let at = directory.path().display();
+        let config = directory.path().join("config.yml");
         let text = format!(
             "version: 0.1\nlog: {{level: error}}\nstorage: {{filesystem: {{rootdirectory: {at}/data}}}}\nhttp: {{addr: {host}}}\n{}",
             extra.replace("DIRECTORY", &at.to_string())
@@ -315,7 +325,8 @@ impl Drop for Real {
 fn debian_registry_supports_push_pull_and_auth() {
     let auth = "auth: {htpasswd: {realm: vault, path: DIRECTORY/htpasswd}}\n";
     let Some(real) = Real::start("debian_registry_supports_push_pull_and_auth", auth) else { return };
-    let (fixture, reference) = (Fixture::new(), real.reference("shop/web:1"));
+    let fixture = Fixture::new();
+    let reference = real.reference("shop/web:1");
     let error = pull(&fixture, &reference).unwrap_err().to_string();
     assert!(error.contains("authentication required") && error.contains("rswarm login"), "{error}");
 
@@ -352,7 +363,8 @@ fn debian_registry_supports_push_pull_and_auth() {
 #[test]
 fn a_corrupt_blob_in_the_debian_registry_is_detected() {
     let Some(real) = Real::start("a_corrupt_blob_in_the_debian_registry_is_detected", "") else { return };
-    let (fixture, reference) = (Fixture::new(), real.reference("web:1"));
+    let fixture = Fixture::new();
+    let reference = real.reference("web:1");
     fixture.load(docker_archive(&[&reference.to_string()], &two_layers())).unwrap();
     push(&fixture, &reference, &RegistrySettings::default()).unwrap();
     let hex = Digest::compute(&two_layers()[0]).hex().to_owned();
@@ -386,14 +398,16 @@ fn push(
 
 #[test]
 fn blobs_that_the_registry_has_are_not_sent_again() {
-    let (registry, fixture) = (Registry::start(), Fixture::new());
+    let registry = Registry::start();
+    let fixture = Fixture::new();
     registry.require_auth(Auth::Bearer("Basic dTpw".into()));
     let directory = tempfile::tempdir().unwrap();
     let registries = RegistrySettings {
         docker_config_file: Some(docker_config(&directory, &registry)),
         ..RegistrySettings::default()
     };
-    let (first, second) = (registry.reference("x:1"), registry.reference("x:2"));
+    let first = registry.reference("x:1");
+    let second = registry.reference("x:2");
     let [big, small] = two_layers();
     fixture.load(docker_archive(&[&first.to_string()], std::slice::from_ref(&big))).unwrap();
     fixture.load(docker_archive(&[&second.to_string()], &[big, small])).unwrap();
@@ -501,9 +515,11 @@ fn only_unwanted_images_are_pruned() {
 
 #[test]
 fn mirrors_are_tried_first_and_an_unresponsive_one_is_skipped() {
-    let (mirror, registry) = (Registry::start(), Registry::start());
+    let mirror = Registry::start();
+    let registry = Registry::start();
     let (digest, _) = registry.offer("x", "1", &small());
-    let (mute, reference) = (TcpListener::bind("127.0.0.1:0").unwrap(), registry.reference("x:1"));
+    let mute = TcpListener::bind("127.0.0.1:0").unwrap();
+    let reference = registry.reference("x:1");
     let mirrors = vec![mute.local_addr().unwrap().to_string(), mirror.address.to_string()];
     let mirrors = [(registry.address.to_string(), mirrors)].into();
     let registries = RegistrySettings { mirrors, ..RegistrySettings::default() };

@@ -640,7 +640,8 @@ fn damage_anywhere_neither_panics_nor_leaves_anything() {
 #[test]
 fn images_are_found_by_name_id_and_digest_and_removed_with_their_last_name() {
     let fixture = Fixture::new();
-    let (one, two) = (fixture.image(&["x:1", "x:2"], "1"), fixture.image(&["y"], "2"));
+    let one = fixture.image(&["x:1", "x:2"], "1");
+    let two = fixture.image(&["y"], "2");
     for name in [
         "x:1",
         "docker.io/library/x:2",
@@ -683,7 +684,8 @@ fn a_failed_cleanup_stays_due_and_names_its_cause_once() {
 #[test]
 fn a_name_moves_to_the_newest_image_and_prune_takes_the_rest() {
     let fixture = Fixture::new();
-    let (old, new) = (fixture.image(&["x"], "1"), fixture.image(&["x"], "2"));
+    let old = fixture.image(&["x"], "1");
+    let new = fixture.image(&["x"], "2");
     assert_eq!(fixture.store.resolve("x").unwrap().digest, new.digest);
     assert!(fixture.store.resolve(old.digest.as_str()).unwrap().references.is_empty());
     assert_eq!(fixture.store.prune(false).unwrap().sweep_result.layers, 1);
@@ -766,7 +768,8 @@ fn images_may_be_loaded_and_removed_concurrently() {
 
 #[test]
 fn an_image_is_pulled_once_and_pinned() {
-    let (registry, fixture) = (Registry::start(), Fixture::new());
+    let registry = Registry::start();
+    let fixture = Fixture::new();
     let (digest, blobs) = registry.offer("shop/web", "1", &two_layers());
     let seen = Mutex::new(Vec::new());
     let reference = registry.reference("shop/web:1");
@@ -796,7 +799,8 @@ fn an_image_is_pulled_once_and_pinned() {
 
 #[test]
 fn an_image_pulled_for_a_service_is_also_found_by_name() {
-    let (registry, fixture) = (Registry::start(), Fixture::new());
+    let registry = Registry::start();
+    let fixture = Fixture::new();
     let layers = |text: &str| [Layer::new().file("a", text).end()];
     let name = registry.reference("x:1");
     let run = |text: &str| {
@@ -808,7 +812,8 @@ fn an_image_pulled_for_a_service_is_also_found_by_name() {
         let images = fixture.store.list().unwrap();
         images.iter().flat_map(|image| &image.references).map(ToString::to_string).collect()
     };
-    let (old, new) = (run("old"), run("new"));
+    let old = run("old");
+    let new = run("new");
     assert_eq!(fixture.store.resolve(&name.to_string()).unwrap().digest, new);
     assert_eq!(fixture.store.resolve(&name.pinned_to(old.clone()).to_string()).unwrap().digest, old);
     assert_eq!(named(&fixture), [name.to_string()], "and by no other, and once");
@@ -831,7 +836,8 @@ fn an_image_pulled_for_a_service_is_also_found_by_name() {
 
 #[test]
 fn the_image_for_this_platform_is_chosen() {
-    let (registry, fixture) = (Registry::start(), Fixture::new());
+    let registry = Registry::start();
+    let fixture = Fixture::new();
     let (digest, _) = registry.offer("x", "one", &[Layer::new().file("a", "").end()]);
     let entry = |digest: &Digest, os: &str, arch: &str| json!({"mediaType": "application/vnd.oci.image.manifest.v1+json", "digest": digest, "size": 1, "platform": {"os": os, "architecture": arch}});
     let put = |tag: &str, entries: &[serde_json::Value]| {
@@ -866,7 +872,8 @@ fn the_image_for_this_platform_is_chosen() {
 
 #[test]
 fn an_interrupted_blob_is_resumed_where_it_broke_off() {
-    let (registry, fixture) = (Registry::start(), Fixture::new());
+    let registry = Registry::start();
+    let fixture = Fixture::new();
     let (_, blobs) = registry.offer("x", "1", &two_layers());
     let path = format!("/v2/x/blobs/{}", blobs[0]);
     registry.inject_faults(&path, &[Fault::Cut(100_000)]);
@@ -911,7 +918,8 @@ fn the_responses_of_a_registry_are_checked() {
 
 #[test]
 fn an_unknown_image_and_a_dead_registry_are_distinguished() {
-    let (registry, fixture) = (Registry::start(), Fixture::new());
+    let registry = Registry::start();
+    let fixture = Fixture::new();
     let error = pull(&fixture, &registry.reference("nothing:1")).unwrap_err().to_string();
     assert!(error.contains("manifest unknown") && error.contains("nothing:1"), "{error}");
     let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
@@ -922,7 +930,8 @@ fn an_unknown_image_and_a_dead_registry_are_distinguished() {
 
 #[test]
 fn credentials_come_from_dockers_configuration() {
-    let (registry, fixture) = (Registry::start(), Fixture::new());
+    let registry = Registry::start();
+    let fixture = Fixture::new();
     registry.offer("x", "1", &[Layer::new().file("a", "").end()]);
     registry.require_auth(Auth::Basic("Basic dTpw".into()));
     let error = pull(&fixture, &registry.reference("x:1")).unwrap_err().to_string();
@@ -938,7 +947,8 @@ fn credentials_come_from_dockers_configuration() {
 
 #[test]
 fn a_mirror_is_tried_first_and_may_be_down() {
-    let (registry, fixture) = (Registry::start(), Fixture::new());
+    let registry = Registry::start();
+    let fixture = Fixture::new();
     registry.offer("library/x", "1", &[Layer::new().file("a", "").end()]);
     let dead = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
     let mirrors = [("docker.io".to_owned(), vec![dead, registry.address.to_string()])].into();
@@ -949,7 +959,8 @@ fn a_mirror_is_tried_first_and_may_be_down() {
 
 #[test]
 fn two_pulls_of_one_name_fetch_it_once() {
-    let (registry, fixture) = (Registry::start(), Fixture::new());
+    let registry = Registry::start();
+    let fixture = Fixture::new();
     registry.offer("x", "1", &two_layers());
     let reference = registry.reference("x:1");
     std::thread::scope(|scope| {
@@ -964,7 +975,8 @@ fn two_pulls_of_one_name_fetch_it_once() {
 
 #[test]
 fn the_builtin_image_is_always_the_same() {
-    let (one, two) = (Fixture::new(), Fixture::new());
+    let one = Fixture::new();
+    let two = Fixture::new();
     let image = one.store.resolve("rswarm/demo").unwrap();
     assert_eq!(image, two.store.resolve("rswarm/demo").unwrap(), "the same build, the same digest");
     assert!(image.references.iter().all(is_builtin));

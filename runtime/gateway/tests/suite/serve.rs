@@ -192,7 +192,8 @@ async fn only_idempotent_requests_are_retried() {
         assert!(send_request(&listener, "GET /", "a.test").await.starts_with("HTTP/1.1 200 "));
     }
     // Each request that the first task has seen fails, and the second one sees only the others.
-    let (mut failed, before) = (0, (died(), seen[1].load(Ordering::SeqCst)));
+    let mut failed = 0;
+    let before = (died(), seen[1].load(Ordering::SeqCst));
     for _ in 0..20 {
         let response = send_request(&listener, "POST /", "a.test").await;
         failed += usize::from(response.starts_with("HTTP/1.1 502 "));

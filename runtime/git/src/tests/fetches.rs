@@ -80,7 +80,8 @@ async fn a_private_ca_must_be_named_and_a_redirect_cannot_drop_tls() {
     });
     let mut remote = Remote { url, ..plain.clone() };
     assert_fails(fetch(&remote, &DefaultBranch, None).await, "--ca-file");
-    (remote.ca_pem, remote.insecure) = (issued.cert.pem(), false);
+    remote.ca_pem = issued.cert.pem();
+    remote.insecure = false;
     fetch(&remote, &DefaultBranch, None).await.unwrap();
     server.redirect_to(&plain.url);
     assert_fails(fetch(&remote, &DefaultBranch, None).await, "not encrypted");

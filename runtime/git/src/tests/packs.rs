@@ -104,7 +104,8 @@ fn a_delta_against_itself_does_not_hide_its_base() {
 
 #[test]
 fn a_delta_may_precede_its_base_and_damage_never_changes_a_file() {
-    let (mut pack, id) = (Pack::default(), |data: &[u8]| compute_hash(Sha1, Kind::Blob, data).unwrap());
+    let mut pack = Pack::default();
+    let id = |data: &[u8]| compute_hash(Sha1, Kind::Blob, data).unwrap();
     pack.add(Header::RefDelta { base_id: id(b"abc") }, b"\x03\x04\x90\x03\x01d");
     pack.add(Header::Blob, b"abc");
     let tree = pack.add_tree(&["100644 a"], id(b"abcd"));

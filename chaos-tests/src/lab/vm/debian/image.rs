@@ -133,7 +133,8 @@ fn build(sources: &Sources, work: &Path, progress: Progress<'_>, interrupted: &A
     install(command, progress, interrupted)?;
 
     progress("image", "writing the disk image");
-    let (root, image) = (work.join("root"), work.join("image"));
+    let root = work.join("root");
+    let image = work.join("image");
     record::create_private_directory(&image)?;
     for name in [KERNEL, INITRD] {
         fs::rename(root.join("boot").join(name), image.join(name))

@@ -111,7 +111,8 @@ impl Lab {
         let record = self.record()?;
         let number = record.node(name)?.number;
         let (switch, subnet) = switch_and_subnet(&record)?;
-        let (switch, private) = (network_of(switch)?, private_namespace(&record)?);
+        let switch = network_of(switch)?;
+        let private = private_namespace(&record)?;
         let via = |to: Ipv4Addr, gateway: Ipv4Addr, device: &str| Route {
             gateway: Some(gateway.into()),
             onlink: true,

@@ -63,7 +63,9 @@ impl HostService {
 /// The shell script that sets a node up. It can run again after a power cut has interrupted it.
 pub(super) fn script(record: &Record, node: &NodeRecord, is_emulated: bool) -> Result<String> {
     let subnet = record.subnet.context("the lab has no network yet")?;
-    let (name, address, gateway) = (&node.name, subnet.node(node.number), subnet.switch());
+    let name = &node.name;
+    let address = subnet.node(node.number);
+    let gateway = subnet.switch();
     let (private_v4, private_v6) = private_addresses(node.number);
     let hosts = record.nodes.iter().map(|node| format!("{} {}\n", subnet.node(node.number), node.name));
     let hosts: String = hosts.collect();

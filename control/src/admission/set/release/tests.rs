@@ -13,7 +13,8 @@ fn web(value: &str) -> DeclaredService {
     let spec = with_task(spec("web", 1), |task| {
         let container = &mut task.containers[0];
         container.env = vec![EnvVar { name: "A".into(), value: value.into() }];
-        let (name, mode) = ("conf".into(), ContentFile::DEFAULT_MODE);
+        let name = "conf".into();
+        let mode = ContentFile::DEFAULT_MODE;
         container.options.configs = vec![ContentFile { name, mode, ..ContentFile::default() }];
     });
     DeclaredService { spec, fields: ["env", "configs"].map(str::to_owned).into(), networks: Vec::new() }
@@ -134,7 +135,8 @@ fn a_rollback_returns_to_the_version_of_a_config_outside_the_set_on_request() {
     let [old, new] = ["old", "new"].map(|text| testbed.payload(text.as_bytes()));
     testbed.submit(&Request::CreateContent(conf(old))).expect("a free name");
     deploy(&mut testbed, shop(Vec::new(), vec![web("1")]));
-    let (kind, content) = (ContentKind::Config, "conf".to_owned());
+    let kind = ContentKind::Config;
+    let content = "conf".to_owned();
     testbed
         .submit(&Request::UpdateContent { kind, content, version: None, labels: None, payload: Some(new) })
         .expect("it exists");

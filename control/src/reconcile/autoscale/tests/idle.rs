@@ -32,7 +32,8 @@ fn an_open_connection_or_a_missing_report_keeps_a_service_running() {
     it.open = 1;
     assert_eq!(it.run(3600), [1]);
     assert!(it.reason().contains("last request from 192.0.2.9"));
-    (it.open, it.gateway_reports) = (0, false);
+    it.open = 0;
+    it.gateway_reports = false;
     assert!(it.run(600).is_empty());
 }
 

@@ -36,8 +36,8 @@ fn the_formula_gives_the_documented_counts() {
 fn cpu_usage_is_relative_to_the_reservation_or_else_the_limit() {
     for (reserved, expected) in [(250_000_000, 4), (0, 2)] {
         let spec = with_task(web(1), |task| {
-            (task.resources.reservations.nano_cpus, task.resources.limits.nano_cpus) =
-                (reserved, 500_000_000);
+            task.resources.reservations.nano_cpus = reserved;
+            task.resources.limits.nano_cpus = 500_000_000;
         });
         let mut it = Fixture::new(spec, policy(1, 9, 50, 0));
         it.cpu = Box::new(|_, _| Some(50));
@@ -83,7 +83,8 @@ fn a_new_leader_scales_up_at_once_but_down_only_after_a_window() {
     it.run(290);
     it.autoscaler = Autoscaler::default();
     assert_eq!((it.run(300), it.run(5)), (vec![], vec![4]));
-    (it.autoscaler, it.cpu) = (Autoscaler::default(), Box::new(|_, _| Some(100)));
+    it.autoscaler = Autoscaler::default();
+    it.cpu = Box::new(|_, _| Some(100));
     assert_eq!(it.run(5), [8]);
 }
 
@@ -100,7 +101,8 @@ fn pending_tasks_stop_growth() {
 #[test]
 fn the_larger_metric_wins_and_a_missing_one_blocks_scaling_down() {
     let mut it = Fixture::new(web(4), policy(1, 20, 50, 100));
-    (it.rps, it.cpu) = (700, Box::new(|position, _| Some(if position < 4 { 50 } else { 0 })));
+    it.rps = 700;
+    it.cpu = Box::new(|position, _| Some(if position < 4 { 50 } else { 0 }));
     assert_eq!(it.run(5), [7]);
     let about = crate::report::explain::ObjectRef::Service(it.id);
     let why = crate::report::explain::explain(&it.bed.state, &it.bed.heartbeats, it.bed.now, about).unwrap();
@@ -114,7 +116,8 @@ fn growth_pauses_if_each_step_raises_the_error_rate() {
     for (errors, expected) in [([0, 500, 1000], 12), ([1000, 500, 0], 24)] {
         let mut it = Fixture::new(web(2), policy(1, 50, 0, 100));
         for errors in errors {
-            (it.rps, it.errors_per_second) = (5000, errors);
+            it.rps = 5000;
+            it.errors_per_second = errors;
             it.run(15);
         }
         assert_eq!(it.count(), expected, "{}", it.reason());

@@ -124,7 +124,8 @@ impl Catalog {
         if let Some(recorded) = recorded.filter(|it| it.started_at > newest.time && !self.errors.is_empty())
             && !recorded.stored.iter().any(|it| it.id == newest.id)
         {
-            let (time, errors) = (format_utc(recorded.started_at), self.errors.join("; "));
+            let time = format_utc(recorded.started_at);
+            let errors = self.errors.join("; ");
             return Some(format!("the backup of {time} is newer than {}, but {errors}", describe(newest)));
         }
         if let Some(reason) = self.describe_missing_newer_backup(state, volume, newest) {

@@ -80,8 +80,10 @@ fn placement(testbed: &Testbed, name: &str, to: &str) -> String {
 /// The snapshots are given oldest first, by ID, cluster, generation and size.
 fn choose(state: &State, snapshots: &[(&str, &str, u64, u64)], error: Option<&str>, name: &str) -> String {
     let snapshots = snapshots.iter().zip(1..).map(|(&(id, cluster, generation, total_bytes), second)| {
-        let (id, cluster, hostname, time) =
-            (id.into(), cluster.into(), String::new(), WallTime(second * 1000));
+        let id = id.into();
+        let cluster = cluster.into();
+        let hostname = String::new();
+        let time = WallTime(second * 1000);
         (
             "node:n3".to_owned(),
             SnapshotInfo { id, time, cluster, generation, hostname, total_bytes, added_bytes: 0 },
@@ -114,7 +116,8 @@ fn an_ambiguous_snapshot_name_is_rejected_with_the_candidates() {
 #[test]
 fn latest_is_rejected_if_a_newer_backup_is_known_and_unreadable() {
     let (mut testbed, _) = running(database());
-    let (snapshots, error) = ([("a1", "one", 5, 9)], Some("cannot read node:n2"));
+    let snapshots = [("a1", "one", 5, 9)];
+    let error = Some("cannot read node:n2");
     assert_eq!(choose(&testbed.state, &[], error, LATEST), "cannot read node:n2");
     assert_eq!(choose(&testbed.state, &snapshots, error, LATEST), "chose a1");
     set_policy(
@@ -224,7 +227,8 @@ fn latest_is_rejected_if_the_newest_backup_has_vanished() {
         "data",
         Some(BackupResult { started_at: WallTime(2), stored, ..BackupResult::default() }),
     );
-    let (state, cluster) = (&testbed.state, testbed.state.cluster().expect("a cluster").id.to_string());
+    let state = &testbed.state;
+    let cluster = testbed.state.cluster().expect("a cluster").id.to_string();
     let old = SnapshotInfo { id: "old".into(), time: WallTime(1), cluster, ..SnapshotInfo::default() };
     let listing = |destination: &str| Catalog {
         snapshots: vec![(destination.into(), old.clone())],

@@ -44,9 +44,12 @@ pub(super) fn isolated_spec(writer: &Service, name: &str) -> Result<ServiceSpec,
     if let Some(capability) = options.cap_add.iter().find(|it| HOST_CAPABILITIES.contains(&it.as_str())) {
         return refuse(&format!("has the capability {capability}"));
     }
-    (options.host_network, options.host_pid, options.host_ipc) = (false, false, false);
+    options.host_network = false;
+    options.host_pid = false;
+    options.host_ipc = false;
     (options.api, options.replaces_any_socket, options.log, options.dns) = Default::default();
-    (options.standalone, options.awaits_listener) = (true, false);
+    options.standalone = true;
+    options.awaits_listener = false;
     options.hosts.retain(|(_, address)| *address != HOST_GATEWAY_ADDR);
     // If the node runs out of memory, this container is killed before the real one.
     options.oom_score_adj = 1000;
@@ -79,7 +82,8 @@ impl Verification {
     /// Read-only mounts are replaced too, because sockets and FIFOs work through them.
     pub(super) fn replace_mounts(&mut self, state: &State, writer: &VolumeSlot, volume: &str) {
         let Self { name: owner, node, restores, spec, warnings, .. } = self;
-        let (service, node_id) = (&writer.service, node.id.to_string());
+        let service = &writer.service;
+        let node_id = node.id.to_string();
         let placeholders = Placeholders::from_parts(
             (service.id, &service.spec.name),
             (writer.slot, TaskId(0)),
@@ -119,7 +123,9 @@ impl Verification {
                         "{target} starts without its data, because its volume has no backup policy"
                     ));
                 }
-                (*source, *spec, *scope) = (replacement, VolumeSpec::default(), VolumeScope::Auto);
+                *source = replacement;
+                *spec = VolumeSpec::default();
+                *scope = VolumeScope::Auto;
                 true
             });
             container.remove_unused_subpaths();
@@ -133,7 +139,8 @@ fn isolate_host_path(mount: &mut Mount, warnings: &mut Vec<String>) -> bool {
     let is_output = mount.writable_data_path().is_some();
     let Mount::Bind { source, target, read_only, propagation, .. } = mount else { return true };
     if ["/etc/localtime", "/etc/timezone"].contains(&source.as_str()) {
-        (*read_only, *propagation) = (true, Propagation::Private);
+        *read_only = true;
+        *propagation = Propagation::Private;
         return true;
     }
     warnings.push(format!("the host path {source} is not mounted at {target}"));

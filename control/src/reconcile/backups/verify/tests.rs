@@ -68,7 +68,8 @@ fn an_interrupted_verification_expires_without_raising_problems() {
     let (mut testbed, nodes) = running(database());
     let live = testbed.state.reported_copies(nodes[0]).to_vec();
     let planned = plan(&testbed).expect("a plan");
-    let (name, scratch) = (&planned.name, &planned.restores["data"]);
+    let name = &planned.name;
+    let scratch = &planned.restores["data"];
     testbed.submit(&Request::CreateNetwork(planned.network())).expect("a network");
     adopt(&mut testbed, nodes[0], scratch);
     testbed
@@ -109,7 +110,8 @@ fn a_read_only_volume_is_replaced_too() {
         if let [Mount::Volume { source, .. }, Mount::Volume { read_only, .. }] =
             &mut task.containers[0].mounts[..]
         {
-            (*source, *read_only) = ("own".into(), true);
+            *source = "own".into();
+            *read_only = true;
         }
     });
     reader.name = "reader".into();

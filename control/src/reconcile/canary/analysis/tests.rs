@@ -6,7 +6,8 @@ const SLOW: usize = 9;
 
 fn outcomes(fast: u64, slow: u64, server_errors: u64) -> Outcomes {
     let mut outcomes = Outcomes { server_errors, ..Outcomes::default() };
-    (outcomes.responses[FAST], outcomes.responses[SLOW]) = (fast, slow);
+    outcomes.responses[FAST] = fast;
+    outcomes.responses[SLOW] = slow;
     outcomes
 }
 
@@ -143,7 +144,8 @@ fn under_one_percent_of_identical_canaries_fail() {
     };
     let mut failures = 0;
     for error_rate in [2, 5, 10, 20, 50].into_iter().cycle().take(1_000) {
-        let (mut reports, mut evidence) = (Vec::new(), Evidence::default());
+        let mut reports = Vec::new();
+        let mut evidence = Evidence::default();
         let has_failed = (0..60).any(|_| {
             let mut report = Comparison::default();
             for _ in 0..500 {

@@ -59,7 +59,8 @@ fn a_new_service_has_no_tasks_before_all_tasks_of_the_other_run() {
     let mut global = after("db", Condition::Started, spec("agent", 1));
     global.mode = Mode::Global;
     let db = testbed.service(spec("db", 2));
-    let (web, agent) = (testbed.service(web), testbed.service(global));
+    let web = testbed.service(web);
+    let agent = testbed.service(global);
     assert_eq!([db, web, agent].map(|service| count(&mut testbed, service)), [2, 0, 0]);
     let tasks = testbed.tasks(db);
     testbed.report(tasks[0].id, Observed::Running);
@@ -94,7 +95,8 @@ fn each_condition_is_met_by_its_own_state() {
         let task = testbed.tasks(db)[0].id;
         let met = steps.iter().find(|(_, observed, health, pid)| {
             let mut report = testbed.report_of(task, *observed);
-            (report.health, report.pid) = (*health, *pid);
+            report.health = *health;
+            report.pid = *pid;
             testbed.commit(vec![Change::Report(report)]).expect("reports are never stale");
             count(&mut testbed, web) > 0
         });
@@ -140,7 +142,8 @@ fn a_service_with_a_failing_dependency_is_reported_as_failed_but_can_still_start
     let why = explain(&testbed.state, &testbed.heartbeats, testbed.now, ObjectRef::Service(web));
     let why = why.expect("it is there");
     assert_eq!(why.summary, "waits for db to be healthy");
-    let (wait, until) = (&why.waits[0], began.after(Duration::from_secs(600)));
+    let wait = &why.waits[0];
+    let until = began.after(Duration::from_secs(600));
     assert_eq!((wait.subject.as_str(), wait.condition.as_str()), ("web", "db to be healthy"));
     assert_eq!((wait.since, wait.next), (Some(began), Some(until)));
     pass(&mut testbed, 59);

@@ -40,7 +40,8 @@ pub(crate) fn resolve_deadlocks(builder: &mut PlanBuilder) {
             continue;
         }
         let mut trial = PlanBuilder::new(builder.state(), builder.now);
-        let (observed, message) = (Observed::Shutdown, String::new());
+        let observed = Observed::Shutdown;
+        let message = String::new();
         trial.propose(Change::EndTask { task: old.id, observed, message });
         scheduler::schedule(&mut trial);
         if trial.state().task(new).is_some_and(|new| new.node.is_some()) {

@@ -73,7 +73,8 @@ pub(super) fn task_failure(
     slots: &Slots,
 ) -> Option<UpdateFailure> {
     let failed = too_many_failures(state, service, status, slots)?;
-    let (name, reason) = (failed.name(), exit_reason(failed));
+    let name = failed.name();
+    let reason = exit_reason(failed);
     let reason = format!("due to failure or early termination of task {name} ({}): {reason}", failed.id);
     Some(UpdateFailure { reason, failed_task: Some(failed.id), timed_out: false })
 }
@@ -247,7 +248,8 @@ pub(super) fn complete_update(
 }
 
 fn propose_status(builder: &mut PlanBuilder, service: &Service, status: UpdateStatus) {
-    let (service_id, spec_version) = (service.id, service.spec_version);
+    let service_id = service.id;
+    let spec_version = service.spec_version;
     let was = service.update_status.as_ref().map_or(status.state, |status| status.state);
     builder.propose(Change::SetUpdateStatus { service: service_id, spec_version, was, status });
 }

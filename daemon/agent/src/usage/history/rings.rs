@@ -111,7 +111,9 @@ impl Series {
     /// The mean over these steps, or `None` if they have no samples.
     fn mean(&self, steps: &Range<u64>) -> Option<Measurement> {
         let begin = self.end_step.saturating_sub(self.values.len() as u64);
-        let (mut count, mut milli_cpus, mut memory_kib) = (0, 0, 0);
+        let mut count = 0;
+        let mut milli_cpus = 0;
+        let mut memory_kib = 0;
         for (step, value) in (begin..).zip(&self.values) {
             if steps.contains(&step) && *value != MISSING_SAMPLE {
                 count += 1;

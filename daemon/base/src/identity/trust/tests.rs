@@ -74,8 +74,8 @@ fn shake(mut client: ClientConnection, mut server: ServerConnection) -> Result<H
 /// Whether `caller` and `called` trust each other.
 fn meets(caller: &Identity, called: &Identity) -> bool {
     let called_as = called.node.clone();
-    let (caller, called) =
-        (Credentials::from_identity(caller).unwrap(), Credentials::from_identity(called).unwrap());
+    let caller = Credentials::from_identity(caller).unwrap();
+    let called = Credentials::from_identity(called).unwrap();
     call(&tls::client(caller, b"t").unwrap(), &tls::mutual_tls_server(called, b"t").unwrap(), &called_as)
         .is_ok()
 }
@@ -190,7 +190,8 @@ fn a_certificate_from_the_future_is_trusted_and_an_expired_one_is_not() {
 #[test]
 fn a_certificate_is_accepted_only_if_signed_by_a_trusted_root() {
     let now = SystemTime::now();
-    let (root, other) = (RootCa::generate(CLUSTER, now).unwrap(), RootCa::generate(CLUSTER, now).unwrap());
+    let root = RootCa::generate(CLUSTER, now).unwrap();
+    let other = RootCa::generate(CLUSTER, now).unwrap();
     let check = |identity: &Identity| Credentials::from_identity(identity).unwrap().check();
     assert!(check(&node("one", &root, None, &root, &[])).is_ok());
     // Both roots have the same name, as a forged one would.

@@ -68,7 +68,8 @@ impl Target {
 
     /// Returns the target object's namespace and qualified name. Each is empty if it is unknown.
     pub(super) fn locate(&self, caller: &Caller) -> (String, String) {
-        let (bytes, scope) = (self.bytes(), caller.scope.as_deref().unwrap_or_default());
+        let bytes = self.bytes();
+        let scope = caller.scope.as_deref().unwrap_or_default();
         let name = first_name(first_message(&bytes).0, self.layout()).unwrap_or_default();
         let namespace = match name.split_once('/') {
             _ if name.is_empty() || UNQUALIFIED_NAME_METHODS.contains(&self.method()) => scope,

@@ -56,7 +56,8 @@ fn expectations() -> impl Iterator<Item = (&'static str, &'static str)> {
     METHODS.iter().map(|method| {
         let least = include_str!("expected.txt").lines().find_map(|line| {
             let mut fields = line.split(' ');
-            let (least, service) = (fields.next()?, fields.next()?);
+            let least = fields.next()?;
+            let service = fields.next()?;
             fields.any(|name| method.path == format!("/rswarm.v1.{service}/{name}")).then_some(least)
         });
         assert!(Rule::of(method.path).is_some(), "add {} to rpc/rules.rs", method.path);
@@ -95,8 +96,10 @@ fn every_rpc_needs_its_role_in_the_selected_namespace() {
                 "cluster-admin" => role == AccessRole::Admin && namespace == "*",
                 _ => namespace != "shop" && AccessRole::of(least).is_some_and(|least| role >= least),
             };
-            let (identity, scope) = (Arc::new(identity(role, namespace)), (NAMESPACE, "default".as_bytes()));
-            let (case, header) = (format!("{path} as {role} of {namespace}"), encode_identity(&identity));
+            let identity = Arc::new(identity(role, namespace));
+            let scope = (NAMESPACE, "default".as_bytes());
+            let case = format!("{path} as {role} of {namespace}");
+            let header = encode_identity(&identity);
             for peer in
                 [Peer::Client(identity.clone()), Peer::Container { task: TaskId(1).container(0), identity }]
             {
@@ -144,13 +147,15 @@ fn each_kind_of_node_can_make_its_own_calls_only() {
 
 #[test]
 fn only_managers_are_trusted_for_an_identity() {
-    let (root, viewer) = (encode_identity(&Caller::root().identity), identity(AccessRole::Viewer, "*"));
+    let root = encode_identity(&Caller::root().identity);
+    let viewer = identity(AccessRole::Viewer, "*");
     let headers = [IDENTITY_HEADER, TASK_HEADER, HOP_HEADER, CALLER_HEADER, CLIENT_ADDRESS];
     let headers = headers.map(|name| (name, root.as_bytes()));
     let head = call(LIST, &Peer::Client(Arc::new(viewer.clone())), &headers).expect("a viewer may read");
     assert!(head.headers.is_empty() && caller_of(&head).identity == viewer, "{head:?}");
 
-    let (manager, worker) = (node(Some(MANAGER), false), node(Some(WORKER), false));
+    let manager = node(Some(MANAGER), false);
+    let worker = node(Some(WORKER), false);
     assert!(call(LIST, &worker, &headers[..1]).is_err());
     assert!(
         call(LIST, &worker, &[(TASK_HEADER, TaskId(1).to_string().as_bytes())]).is_err(),
@@ -200,7 +205,9 @@ async fn streams_that_nobody_reads_end_within_a_second_of_losing_access() {
     ] {
         let cluster = Arc::new(Cluster(ArcSwap::new(state_with_token(editor.clone(), None))));
         let caller = Arc::new(Caller::new(Identity::new(IdentityKind::Token, "ci"), vec![editor.clone()]));
-        let ((input, request), (output, response), mut held) = (stream(), stream(), None);
+        let (input, request) = stream();
+        let (output, response) = stream();
+        let mut held = None;
         let served = OpenCalls::new(cluster.clone()).serve(
             caller,
             Action::ReadObjects,

@@ -46,8 +46,10 @@ mod tests {
 
     #[test]
     fn an_older_leader_gets_no_restricted_or_namespaced_call() {
-        let (logs, ask) = ("/rswarm.v1.Control/Logs", "/rswarm.v1.Tasks/Ask");
-        let (mut root, mut viewer) = (Caller::root(), Caller::user("ann", AccessRole::Viewer, "*"));
+        let logs = "/rswarm.v1.Control/Logs";
+        let ask = "/rswarm.v1.Tasks/Ask";
+        let mut root = Caller::root();
+        let mut viewer = Caller::user("ann", AccessRole::Viewer, "*");
         assert!(!needs_identity(&root, ask) && needs_identity(&viewer, logs));
         root.scope = Some("shop".into());
         viewer.identity.kind = IdentityKind::Service;

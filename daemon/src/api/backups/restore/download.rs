@@ -25,7 +25,8 @@ pub async fn download(
     (node, target): (&Node, &str),
     report: impl Fn(pb::BackupProgress),
 ) -> Result<Request, Status> {
-    let (host, dialer) = (&node.hostname, control.dialer()?);
+    let host = &node.hostname;
+    let dialer = control.dialer()?;
     let unreachable =
         |error: anyhow::Error| Status::aborted(format!("node {host} is unreachable: {error:#}"));
     let failed = |status: Status| Status::failed_precondition(format!("node {host}: {}", status.message()));
@@ -79,7 +80,8 @@ pub async fn download(
 /// Records that a backup repository is damaged or has lost its snapshots, for `rswarm status` and the next backup.
 pub async fn record_repository_problem(control: &Control, volume: &str, action: BackupAction) {
     let record = async {
-        let (volume, now) = (volume.to_owned(), control.manager()?.wall_time().await?);
+        let volume = volume.to_owned();
+        let now = control.manager()?.wall_time().await?;
         control
             .cluster()?
             .unrestricted()
@@ -94,7 +96,8 @@ pub async fn record_repository_problem(control: &Control, volume: &str, action: 
 
 /// Waits up to `limit` for the cluster state to satisfy `condition`, and returns whether it did.
 pub async fn wait_until(cluster: &Cluster, limit: Duration, condition: impl Fn(&State) -> bool) -> bool {
-    let (mut changes, deadline) = (cluster.view().watch(), tokio::time::Instant::now() + limit);
+    let mut changes = cluster.view().watch();
+    let deadline = tokio::time::Instant::now() + limit;
     while !condition(&cluster.state()) {
         if !matches!(tokio::time::timeout_at(deadline, changes.changed()).await, Ok(Ok(()))) {
             return false;

@@ -48,7 +48,8 @@ impl VerifyJob {
         let limit = Some(Duration::from_nanos(self.request.timeout_ns))
             .filter(|it| !it.is_zero())
             .unwrap_or(DEFAULT_TIMEOUT);
-        let (deadline, node) = (Instant::now() + limit, &self.plan.node);
+        let deadline = Instant::now() + limit;
+        let node = &self.plan.node;
         self.report_step(format!("starting an isolated container on {}", node.hostname));
         let is_awaited = |task: &Task| self.plan.replaces_command && task.observed == Observed::Running;
         let is_decided = |state: &State| {
@@ -165,7 +166,8 @@ impl VerifyJob {
     }
 
     fn task(&self) -> Result<Arc<Task>, Status> {
-        let (state, node) = (self.cluster.state(), &self.plan.node);
+        let state = self.cluster.state();
+        let node = &self.plan.node;
         let task = self
             .find_verification_task(&state)
             .filter(|task| task.observed != Observed::Shutdown && !is_lost(&state, node));

@@ -63,7 +63,8 @@ impl pb::kubernetes_server::Kubernetes for Control {
         &self,
         request: Request<pb::WriteObjectsRequest>,
     ) -> Reply<pb::WriteObjectsResponse> {
-        let (id, origin_node) = (request_id(&request)?, self.origin_node(&request));
+        let id = request_id(&request)?;
+        let origin_node = self.origin_node(&request);
         let request = request.into_inner();
         let write = wire::parse(&request, self.caller())?;
         let mode = if request.dry_run { write::Mode::DryRun(&request) } else { write::Mode::Commit(id) };

@@ -100,8 +100,8 @@ impl Control {
             let full_plan = self.plan_write(&Write { may_defer: false, ..write.clone() }).await?;
             self.preview(full_plan.steps).await?;
         }
-        let (before, mut warnings) =
-            (self.cluster()?.state(), self.pin_images(origin_node, &mut plan).await?);
+        let before = self.cluster()?.state();
+        let mut warnings = self.pin_images(origin_node, &mut plan).await?;
         let purpose = if matches!(mode, Mode::DryRun(_)) { Purpose::DryRun } else { Purpose::Commit(id) };
         let prepared = self.prepare_resolved(purpose, Request::Batch(plan.steps.clone())).await?;
         match mode {
@@ -191,7 +191,8 @@ impl Control {
         &self,
         work: impl FnOnce(&State, &Caller, Timestamp) -> Result<T, Rejection> + Send + 'static,
     ) -> Result<T, Status> {
-        let (state, caller) = (self.unrestricted_state()?, self.caller.clone());
+        let state = self.unrestricted_state()?;
+        let caller = self.caller.clone();
         let now = rswarm_base::clock::cluster_time_after(state.cluster_time());
         let result = rswarm_base::background::spawn_blocking(move || work(&state, &caller, now)).await;
         result

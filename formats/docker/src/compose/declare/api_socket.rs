@@ -9,7 +9,8 @@ const DOCKER_SOCKET_PATH: &str = "/var/run/docker.sock";
 /// Bind-mounts the Docker socket if the service sets `use_api_socket: true`.
 pub(super) fn mount(from: &Cursor<'_>, into: &mut Draft) {
     if from.boolean() {
-        let (source, target) = (DOCKER_SOCKET_PATH.to_owned(), DOCKER_SOCKET_PATH.to_owned());
+        let source = DOCKER_SOCKET_PATH.to_owned();
+        let target = DOCKER_SOCKET_PATH.to_owned();
         let propagation = Propagation::default();
         into.container.mounts.push(Mount::Bind {
             source,

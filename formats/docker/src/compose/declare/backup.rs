@@ -133,7 +133,8 @@ fn parse_destinations(from: &Cursor<'_>, into: &mut BackupSpec) {
 }
 
 fn parse_retention(from: &Cursor<'_>, into: &mut BackupSpec) {
-    let (mut retention, errors) = (Retention::default(), from.scope.error_count());
+    let mut retention = Retention::default();
+    let errors = from.scope.error_count();
     parse_object(from, &[KEEP_KEYS], &mut retention);
     if retention == Retention::default() && from.scope.error_count() == errors {
         from.reject("no snapshot would be kept; set a count, such as `daily: 7`");

@@ -74,7 +74,8 @@ pub(super) fn read(service: &Cursor<'_>, key: &str) -> Option<Build> {
 /// by `-`.
 fn default_image(project: Option<&str>, key: &str) -> String {
     let name = format!("{}-{key}", project.unwrap_or_default()).to_ascii_lowercase();
-    let (mut image, mut separator) = (String::new(), String::new());
+    let mut image = String::new();
+    let mut separator = String::new();
     for character in name.trim_start_matches(|c: char| !c.is_ascii_alphanumeric()).chars() {
         if !character.is_ascii_alphanumeric() {
             separator.push(character);

@@ -21,7 +21,8 @@ pub(super) const SECRET_KEYS: &[Key<()>] = &[
 
 /// The keys of the secrets that builds use and no service mounts, in any profile.
 pub(super) fn build_only_secret_keys<'a>(scope: &'a ParseContext<'a>) -> BTreeSet<&'a str> {
-    let (mut built, mut mounted) = (BTreeSet::new(), BTreeSet::new());
+    let mut built = BTreeSet::new();
+    let mut mounted = BTreeSet::new();
     for (_, service) in scope.all_services() {
         mounted.extend(secret_keys(service.node));
         built.extend(service.node.get("build").into_iter().flat_map(secret_keys));
@@ -53,7 +54,8 @@ fn parse_item(from: &Cursor<'_>) -> Option<(String, Secret)> {
     let Some(secret) = section.as_ref().and_then(|section| section.get(key)) else {
         let known =
             section.iter().flat_map(|section| section.node.entries()).map(|(known, _)| known.name.as_str());
-        let (hint, key) = (typo_hint(key, known.filter(|known| *known != key)), sanitize_for_display(key));
+        let hint = typo_hint(key, known.filter(|known| *known != key));
+        let key = sanitize_for_display(key);
         from.reject(format!(
             "the file does not declare `{key}`; add it under the top-level `secrets:`{hint}"
         ));

@@ -91,7 +91,9 @@ pub(super) fn redacted_bytes(bytes: &[u8]) -> RedactedBytes {
 }
 
 pub(super) fn validate_draft(draft: &ContentDraft) -> Result<(), String> {
-    let (kind, size, max_bytes) = (draft.kind, draft.bytes.0.len(), draft.kind.max_bytes());
+    let kind = draft.kind;
+    let size = draft.bytes.0.len();
+    let max_bytes = draft.kind.max_bytes();
     check_secret_or_config_name(kind.word(), &draft.name)?;
     if size > max_bytes {
         return Err(format!(

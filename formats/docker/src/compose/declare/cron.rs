@@ -50,7 +50,8 @@ impl Cron {
     pub(super) fn apply_limits(&self, mode: &mut Mode) {
         match mode {
             Mode::ReplicatedJob { max_concurrent, deadline, .. } => {
-                (*max_concurrent, *deadline) = (self.max_concurrent, self.deadline);
+                *max_concurrent = self.max_concurrent;
+                *deadline = self.deadline;
             }
             Mode::GlobalJob { deadline } => *deadline = self.deadline,
             Mode::Replicated { .. } | Mode::Global => {}

@@ -48,7 +48,8 @@ impl<'a> ParseContext<'a> {
     pub(super) fn new(files: &'a Files, project: &'a Project, stack: Option<String>, layout: Layout) -> Self {
         let defaults =
             files.contents.get(".env").and_then(|text| load::parse_dotenv(text).ok()).unwrap_or_default();
-        let (diagnostics, needed_files) = (RefCell::default(), RefCell::default());
+        let diagnostics = RefCell::default();
+        let needed_files = RefCell::default();
         Self {
             files,
             project,
@@ -113,7 +114,8 @@ impl<'a> ParseContext<'a> {
 
     /// Runs `parse`, and returns its diagnostics instead of recording them.
     pub(super) fn capture_diagnostics<T>(&self, parse: impl FnOnce() -> T) -> (T, Vec<Diagnostic>) {
-        let (recorded, error_count) = (self.diagnostics.take(), self.error_count.get());
+        let recorded = self.diagnostics.take();
+        let error_count = self.error_count.get();
         let parsed = parse();
         self.error_count.set(error_count);
         (parsed, self.diagnostics.replace(recorded))
@@ -153,8 +155,9 @@ pub(super) struct Cursor<'a> {
 
 impl<'a> Cursor<'a> {
     pub(super) fn diagnostic(&self, outcome: Outcome, text: String) -> Diagnostic {
-        let (file, line, field_path) =
-            (self.location.file.to_string(), self.location.line, self.field_path.clone());
+        let file = self.location.file.to_string();
+        let line = self.location.line;
+        let field_path = self.field_path.clone();
         Diagnostic { file, line, field_path, outcome, text }
     }
 

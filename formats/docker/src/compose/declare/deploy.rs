@@ -79,7 +79,8 @@ impl ServiceKind {
         if replicas.is_some() && matches!(self, Self::Global | Self::GlobalJob) {
             from.reject("a global service runs one task per node; remove the replica count");
         }
-        let (count, deadline) = (replicas.unwrap_or(1), Duration::ZERO);
+        let count = replicas.unwrap_or(1);
+        let deadline = Duration::ZERO;
         match self {
             Self::Replicated => Mode::Replicated { replicas: count },
             Self::Global => Mode::Global,

@@ -118,7 +118,9 @@ fn parse_storage_opt(from: &Cursor<'_>, into: &mut Draft) {
 fn parse_platform(from: &Cursor<'_>, into: &mut Draft) {
     let Some(platform) = from.text().filter(|text| !text.is_empty()) else { return };
     let mut parts = platform.split('/');
-    let (os, arch, variant) = (parts.next().unwrap_or_default(), parts.next(), parts.next());
+    let os = parts.next().unwrap_or_default();
+    let arch = parts.next();
+    let variant = parts.next();
     if !os.eq_ignore_ascii_case("linux") {
         from.reject(format!(
             "nodes run Linux, not `{}`; use a platform such as linux/amd64",
@@ -183,7 +185,8 @@ fn parse_io_rates(from: &Cursor<'_>, into: &mut Bounds, set: fn(&mut IoBound, u6
             item.reject("`path` and `rate` are required");
             continue;
         };
-        let (device, rate) = (parse_string(&path), parse_byte_size(&rate));
+        let device = parse_string(&path);
+        let rate = parse_byte_size(&rate);
         if !into.io.iter().any(|bound| bound.device == device) {
             into.io.push(IoBound { device: device.clone(), ..IoBound::default() });
         }

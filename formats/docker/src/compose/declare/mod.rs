@@ -135,7 +135,8 @@ fn parse_project(scope: &ParseContext<'_>, options: &Options) -> Declared {
     let mut contents = BTreeMap::new();
     let content_objects = objects.secrets.values().chain(objects.configs.values());
     add_secrets_and_configs(&top, content_objects.filter_map(|object| object.value.clone()), &mut contents);
-    let (mut joined, mut names) = (BTreeSet::new(), BTreeMap::new());
+    let mut joined = BTreeSet::new();
+    let mut names = BTreeMap::new();
     for (key, from) in &services {
         let Some(mut draft) = drafts.remove(key) else { continue };
         joined.extend(draft.networks.keys().cloned());

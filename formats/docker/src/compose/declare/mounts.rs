@@ -175,7 +175,8 @@ fn parse_short_form(text: &str) -> Result<MountEntry, String> {
 
 fn add_volume_mount(from: &Cursor<'_>, entry: MountEntry, into: &mut Draft) {
     let MountEntry { source, target, read_only, no_copy, labels: mount_labels, mut scope, .. } = entry;
-    let (mut name, mut spec) = (String::new(), VolumeSpec::default());
+    let mut name = String::new();
+    let mut spec = VolumeSpec::default();
     if !source.is_empty() {
         let objects = Rc::clone(&into.objects);
         let Some(volume) = find(&objects.volumes, "volumes", from, &source) else { return };

@@ -46,8 +46,8 @@ pub(super) struct Layout {
 impl Layout {
     /// Chooses the storage for each path. `prefix` is the name prefix of the stack's objects.
     pub(super) fn new(mounts: &MountsByPath, files: &Files, prefix: &str) -> Self {
-        let (mut layout, existing) =
-            (Self { prefix: prefix.to_owned(), ..Self::default() }, &files.existing.volumes);
+        let mut layout = Self { prefix: prefix.to_owned(), ..Self::default() };
+        let existing = &files.existing.volumes;
         // The map's order visits each directory before the paths inside it, which `is_in_volume` relies on.
         for (path, mounts) in mounts {
             let storage = choose_storage(path, mounts, files, prefix, layout.is_in_volume(path));
@@ -105,8 +105,8 @@ impl Layout {
                 self.nested_volumes(path).map(|(_, rest, inner)| (rest, inner.is_file())).collect();
             let covered = self.shadowed_paths.get(path).cloned().unwrap_or_default();
             let surrounding = self.ancestor_volumes.get(path).cloned().unwrap_or_default();
-            let (name, is_file) =
-                (path_names::volume_name(&self.prefix, path, storage.is_file()), storage.is_file());
+            let name = path_names::volume_name(&self.prefix, path, storage.is_file());
+            let is_file = storage.is_file();
             (
                 format_path(path),
                 MountedPath {
@@ -153,7 +153,8 @@ fn choose_storage(
     prefix: &str,
     is_in_volume: bool,
 ) -> Storage {
-    let (existing, source) = (&files.existing, mounts.first().map_or("", |first| &first.source));
+    let existing = &files.existing;
+    let source = mounts.first().map_or("", |first| &first.source);
     let name = |is_file| path_names::volume_name(prefix, path, is_file);
     let is_written = mounts.iter().any(|it| it.is_writable)
         || existing

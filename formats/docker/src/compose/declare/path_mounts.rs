@@ -36,7 +36,8 @@ pub(super) fn add_relative_mounts(service: &Cursor<'_>, into: &mut Draft) {
         into.container.mounts.iter().map(Mount::target).chain(relative.iter().map(|it| it.target.as_str()));
     let targets: Vec<PathBuf> = targets.map(PathBuf::from).collect();
     for (mount, from) in relative.iter().filter_map(|mount| Some((mount, items.get(mount.index)?))) {
-        let (path, lookup) = (components(&mount.source), from.scope.find(&mount.source));
+        let path = components(&mount.source);
+        let lookup = from.scope.find(&mount.source);
         if matches!(lookup, FileLookup::NotLoaded) {
             continue;
         }
@@ -50,7 +51,9 @@ pub(super) fn add_relative_mounts(service: &Cursor<'_>, into: &mut Draft) {
             let subpath = target.strip_prefix(&mount.target).ok()?.to_str()?;
             Some((path_names::relative_to(&[], &components(subpath))?, is_file(target)))
         });
-        let (source, writes, covered) = (mount.source.clone(), !mount.read_only, covered.collect());
+        let source = mount.source.clone();
+        let writes = !mount.read_only;
+        let covered = covered.collect();
         let used = PathMount {
             source,
             is_writable: writes,
@@ -144,8 +147,8 @@ fn volume_mount(path: &[String], storage: &Storage, mount: RelativeMount) -> Opt
 
 /// A small file is stored as a config, or as a secret if only its owner can read it.
 fn mount_as_config(from: &Cursor<'_>, mount: &RelativeMount, bytes: &[u8], into: &mut Draft) {
-    let (files, name) =
-        (from.scope.files, path_names::content_name(&from.scope.stack_scoped_name(""), &mount.source));
+    let files = from.scope.files;
+    let name = path_names::content_name(&from.scope.stack_scoped_name(""), &mount.source);
     let local = files.local_paths.get(&mount.source);
     let is_secret = is_owner_only(local) && bytes.len() <= ContentKind::Secret.max_bytes();
     let kind = if is_secret { ContentKind::Secret } else { ContentKind::Config };
@@ -173,7 +176,9 @@ fn mount_as_config(from: &Cursor<'_>, mount: &RelativeMount, bytes: &[u8], into:
         // Preserve the file's mode and owner, unless it was first deployed by a version that did not: that stack may
         // rely on the file being world-readable.
         Some(&LocalPath::File { mode, uid, gid }) if files.existing.contents.get(&name) != Some(&false) => {
-            (file.mode, file.uid, file.gid) = (mode & 0o777, uid, gid);
+            file.mode = mode & 0o777;
+            file.uid = uid;
+            file.gid = gid;
             draft.labels.insert(MOUNTED_FILE_LABEL.to_owned(), "true".to_owned());
         }
         Some(LocalPath::File { mode, .. }) if mode & 0o100 != 0 => file.mode = 0o555,

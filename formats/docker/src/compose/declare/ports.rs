@@ -43,7 +43,9 @@ fn parse_ports(from: &Cursor<'_>, into: &mut Draft) {
             continue;
         }
         let port = if item.is_map() {
-            let (address, published, target) = (String::new(), String::new(), String::new());
+            let address = String::new();
+            let published = String::new();
+            let target = String::new();
             let mut port =
                 Port { address, published, target, protocol: Protocol::Tcp, mode: PortMode::Ingress };
             parse_object(&item, &[PORT_KEYS], &mut port);

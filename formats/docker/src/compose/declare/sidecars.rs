@@ -103,7 +103,8 @@ fn move_dependencies(
         let Some(draft) = drafts.get_mut(*key) else { continue };
         let optional = std::mem::take(&mut draft.optional_dependencies);
         for (other, condition) in std::mem::take(&mut draft.depends_on) {
-            let (role, name) = (roles.get(&other).copied().unwrap_or_default(), sanitize_for_display(&other));
+            let role = roles.get(&other).copied().unwrap_or_default();
+            let name = sanitize_for_display(&other);
             let is_same_task = owner_of(key) == owner_of(&other) && *key != other;
             let is_shared = is_same_task || owners.contains_key(other.as_str());
             let member = members.iter_mut().find(|it| it.key == *key);
@@ -170,10 +171,12 @@ pub(super) fn merge(members: &[SidecarService<'_>], services: &mut BTreeMap<Stri
         let labels = &mut Arc::make_mut(&mut member.spec.task).containers[0].labels;
         super::sidecar_routes::move_to_owner(from, labels, &mut owner.spec);
         let is_on_host = owner.spec.task.uses_host_network();
-        let (task, member_task) = (Arc::make_mut(&mut owner.spec.task), &member.spec.task);
+        let task = Arc::make_mut(&mut owner.spec.task);
+        let member_task = &member.spec.task;
         // Restart containers in place by default, so that, as in Docker, one container's exit does not stop the others.
         task.restart.in_place |= owner.fields.insert("restart-in-place".into());
-        let (name, mut container) = (sanitize_for_display(owner_key), member_task.containers[0].clone());
+        let name = sanitize_for_display(owner_key);
+        let mut container = member_task.containers[0].clone();
         let has_other_policy = (member_task.restart.condition, member_task.restart.max_attempts)
             != (task.restart.condition, task.restart.max_attempts);
         if member.fields.contains("restart") && container.role == ContainerRole::Main && has_other_policy {
@@ -188,7 +191,8 @@ pub(super) fn merge(members: &[SidecarService<'_>], services: &mut BTreeMap<Stri
                 "only CPU and memory can be set for each container; set other resources for `{name}`"
             ));
         }
-        let (limits, reservations) = (member_task.resources.limits, member_task.resources.reservations);
+        let limits = member_task.resources.limits;
+        let reservations = member_task.resources.reservations;
         container.resources = ContainerResources { limits, reservations, ..ContainerResources::default() };
         container.options.host_network = is_on_host;
         task.containers.push(container);

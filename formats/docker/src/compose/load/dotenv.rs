@@ -40,7 +40,9 @@ pub(crate) fn add_variables(
     unset: &mut Vec<usize>,
 ) -> Result<(), String> {
     let text = text::decode_env_file(text).map_err(|fault| format!("line {}: {}", fault.line, fault.text))?;
-    let (mut rest, mut counted_bytes, mut line) = (text.as_str(), 0, 1);
+    let mut rest = text.as_str();
+    let mut counted_bytes = 0;
+    let mut line = 1;
     loop {
         // Concatenated files have a byte order mark at the start of each part.
         rest = rest.trim_start_matches(|c: char| c.is_whitespace() || c == '\u{feff}');
@@ -112,7 +114,8 @@ fn parse_variable<'t>(
 
 /// Returns the text up to the closing quote, and the input after the end of that line. A backslash escapes the quote.
 fn parse_quoted(text: &str, quote: char) -> Result<(String, &str), String> {
-    let (mut value, mut escaped) = (String::new(), false);
+    let mut value = String::new();
+    let mut escaped = false;
     for (index, c) in text.char_indices() {
         if c == quote && !escaped {
             let (end, rest) = text[index + 1..].split_once('\n').unwrap_or((&text[index + 1..], ""));
@@ -136,7 +139,8 @@ fn parse_quoted(text: &str, quote: char) -> Result<(String, &str), String> {
 
 /// Expands the escape sequences of a shell's `echo`, plus `\$` for a dollar sign.
 fn unescape(text: &str) -> String {
-    let (mut out, mut chars) = (String::new(), text.chars().peekable());
+    let mut out = String::new();
+    let mut chars = text.chars().peekable();
     while let Some(c) = chars.next() {
         let Some(next) = chars.peek().copied().filter(|_| c == '\\') else {
             out.push(c);
@@ -213,7 +217,8 @@ mod tests {
 
     #[test]
     fn lines_with_unset_variables_are_reported() {
-        let (text, mut unset) = ("A=pa$word\nB='pa$word'\nC=$A${D:-}\nE=\"$F\"", Vec::new());
+        let text = "A=pa$word\nB='pa$word'\nC=$A${D:-}\nE=\"$F\"";
+        let mut unset = Vec::new();
         let read = parse_reporting_unset(text.as_bytes(), &BTreeMap::new(), &mut unset).expect("variables");
         assert_eq!((read["A"].as_str(), read["B"].as_str(), unset), ("pa", "pa$word", vec![1, 4]));
     }

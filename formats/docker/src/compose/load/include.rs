@@ -85,7 +85,9 @@ impl Loader<'_> {
             None if folder.is_empty() => Vec::new(),
             None => vec![paths::join_path(folder, ".env")],
         };
-        let (files, mut variables, mut is_complete) = (self.files, BTreeMap::new(), true);
+        let files = self.files;
+        let mut variables = BTreeMap::new();
+        let mut is_complete = true;
         for name in names {
             if let Some(text) = files.contents.get(&name) {
                 match dotenv::parse_with_variables(text, &scope.variables) {

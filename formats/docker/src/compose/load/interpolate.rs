@@ -131,7 +131,8 @@ fn name_length(text: &str) -> usize {
 /// (`template/template.go`), a brace directly after an opening brace is not counted. If the braces are unbalanced, the
 /// last closing brace in the line ends the variable.
 fn find_closing_brace(text: &str) -> Option<usize> {
-    let (mut bytes, mut open) = (text.bytes().enumerate(), 1);
+    let mut bytes = text.bytes().enumerate();
+    let mut open = 1;
     while let Some((index, byte)) = bytes.next() {
         match byte {
             b'{' => {

@@ -35,7 +35,8 @@ pub fn merge(
     if matches!(rule, MergeRule::Replaced) {
         return Ok(overlay);
     }
-    let (base, overlay) = (rule.normalize(base), rule.normalize(overlay));
+    let base = rule.normalize(base);
+    let overlay = rule.normalize(overlay);
     let is_other_kind = |key: &str| {
         let kinds = (base.get(key).and_then(Node::text), overlay.get(key).and_then(Node::text));
         matches!(kinds, (Some(base), Some(overlay)) if base != overlay)
@@ -43,7 +44,8 @@ pub fn merge(
     if matches!(rule, MergeRule::MergeIfSameValue(key) if is_other_kind(key)) {
         return Ok(overlay);
     }
-    let (Node { location: at, value: base }, Node { location: over_at, value: overlay }) = (base, overlay);
+    let Node { location: at, value: base } = base;
+    let Node { location: over_at, value: overlay } = overlay;
     let value = match (base, overlay) {
         (base, Value::Null) => base,
         (Value::Null, overlay) => return Ok(Node { location: over_at, value: overlay }),
@@ -102,7 +104,8 @@ fn merge_entries(
 
 /// Deduplicates items by identity. Later items replace earlier ones.
 fn deduplicate(items: Vec<Node>, identity: fn(&Node) -> Option<String>) -> Vec<Node> {
-    let (mut unique, mut indexes) = (Vec::new(), BTreeMap::<String, usize>::new());
+    let mut unique = Vec::new();
+    let mut indexes = BTreeMap::<String, usize>::new();
     for item in items {
         let Some(identity) = identity(&item) else {
             unique.push(item);
@@ -136,7 +139,8 @@ mod tests {
 
     /// Merges two services, each written in one line.
     fn merged(base: &str, over: &str) -> Result<String, MergeConflict> {
-        let (mut budget, mut merge_tags) = (Budget::default(), MergeTags::default());
+        let mut budget = Budget::default();
+        let mut merge_tags = MergeTags::default();
         let [base, over] = [("a.yaml", base), ("b.yaml", over)].map(|(file, text)| {
             let text = format!("services: {{a: {{{text}}}}}");
             yaml::parse(&file.into(), &text, &mut budget, &mut merge_tags).expect("YAML").remove(0)

@@ -5,7 +5,8 @@ use crate::compose::tree::{Key, Node, Value};
 
 /// Resolves `.` and `..` components lexically: `./a/../b` becomes `b`.
 pub fn normalize_path(path: &str) -> String {
-    let (root, mut parts) = (if path.starts_with('/') { "/" } else { "" }, Vec::new());
+    let root = if path.starts_with('/') { "/" } else { "" };
+    let mut parts = Vec::new();
     for part in path.split('/') {
         match part {
             "" | "." => {}

@@ -16,7 +16,8 @@ impl Loader<'_> {
         let implied = requested.filter_map(|(_, service)| service.get("profiles")).flat_map(profile_names);
         let active_profiles: BTreeSet<String> =
             implied.map(str::to_owned).chain(options.profiles.clone()).collect();
-        let (mut absent, mut disabled) = (BTreeMap::new(), BTreeMap::new());
+        let mut absent = BTreeMap::new();
+        let mut disabled = BTreeMap::new();
         services.retain_mut(|(name, service)| {
             let Some(profiles) = take(service, "profiles") else { return true };
             let names = profile_names(&profiles);

@@ -149,12 +149,14 @@ fn port_identity(item: &Node) -> Option<String> {
     let Some(short) = item.text() else {
         let part =
             |key, default: &str| item.get(key).and_then(text_identity).unwrap_or_else(|| default.to_owned());
-        let (address, published) = (part("host_ip", ""), part("published", ""));
+        let address = part("host_ip", "");
+        let published = part("published", "");
         return Some(format!("{address}:{published}:{}/{}", part("target", ""), part("protocol", "tcp")));
     };
     let (ports, protocol) = short.split_once('/').unwrap_or((short, "tcp"));
     let mut parts = ports.rsplitn(3, ':');
-    let (target, published) = (parts.next()?, parts.next().unwrap_or_default());
+    let target = parts.next()?;
+    let published = parts.next().unwrap_or_default();
     let address = parts.next().unwrap_or_default().trim_matches(['[', ']']);
     Some(format!("{address}:{published}:{target}/{protocol}"))
 }

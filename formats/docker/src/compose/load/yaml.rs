@@ -332,7 +332,8 @@ mod tests {
     use super::*;
 
     fn read(text: &str) -> Result<String, SyntaxError> {
-        let (mut budget, mut merge_tags) = (Budget::default(), MergeTags::default());
+        let mut budget = Budget::default();
+        let mut merge_tags = MergeTags::default();
         parse(&"compose.yaml".into(), text, &mut budget, &mut merge_tags)
             .map(|documents| documents.iter().map(write).collect())
     }

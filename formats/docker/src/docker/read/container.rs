@@ -170,8 +170,9 @@ fn parse_healthcheck(from: &mut Fields) -> HealthSpec {
 }
 
 pub(super) fn parse_readiness(from: &mut Fields) -> Option<Readiness> {
-    let (test, interval, timeout) =
-        (parse_health_test(from), from.duration("Interval"), from.duration("Timeout"));
+    let test = parse_health_test(from);
+    let interval = from.duration("Interval");
+    let timeout = from.duration("Timeout");
     let retries = from.number("Retries");
     let HealthTest::Probe(probe) = test else { return None };
     let default = Readiness::new(probe);

@@ -174,7 +174,8 @@ mod tests {
         assert_eq!(spec.update.progress_deadline, UpdateConfig::default().progress_deadline);
         assert_eq!(spec.rollback, UpdateConfig::default());
         assert_eq!((spec.endpoint.ports[0].published, spec.endpoint.ports[0].mode), (None, PortMode::Host));
-        let (task, container) = (&spec.task, &spec.task.containers[0]);
+        let task = &spec.task;
+        let container = &spec.task.containers[0];
         assert_eq!(container.image, "nginx:1@sha256:10447338", "the client has chosen this digest");
         assert_eq!((container.env.len(), container.env[0].value.as_str()), (1, "1=2"));
         assert!(matches!(&container.mounts[0], Mount::Volume { spec, .. } if spec.labels["a"] == "b"));

@@ -189,8 +189,8 @@ fn parse_file_reference(from: &mut Fields, kind: &str) -> ContentFile {
         ..ContentFile::default()
     });
     let target = if file.target == local_name(&name) { String::new() } else { file.target.clone() };
-    let (version, on_change) =
-        (from.nonzero_number("Version").unwrap_or_default(), on_change.unwrap_or_default());
+    let version = from.nonzero_number("Version").unwrap_or_default();
+    let on_change = on_change.unwrap_or_default();
     ContentFile { content, name, version, target, on_change, as_env: from.boolean("AsEnv"), ..file }
 }
 
@@ -217,7 +217,9 @@ fn keep_versions(files: &mut [ContentFile], before: &[ContentFile]) {
             }
         }
         if file.version == old.version {
-            (file.content, file.payload, file.template) = (old.content, old.payload, old.template);
+            file.content = old.content;
+            file.payload = old.payload;
+            file.template = old.template;
         }
     }
 }
@@ -273,7 +275,8 @@ fn parse_ulimit(from: &mut Fields) -> (String, Ulimit) {
 
 fn parse_device(from: &mut Fields) -> Device {
     let source = from.text("PathOnHost").unwrap_or_default();
-    let (target, access) = (from.text("PathInContainer"), from.text("CgroupPermissions"));
+    let target = from.text("PathInContainer");
+    let access = from.text("CgroupPermissions");
     if !source.starts_with('/') {
         return Device { source, target: target.unwrap_or_default(), access: access.unwrap_or_default() };
     }

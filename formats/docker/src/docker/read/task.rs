@@ -90,7 +90,8 @@ fn parse_resource_amounts(from: &mut Fields) -> Resources {
 
 fn parse_generic_resources(from: &mut Fields) -> BTreeMap<String, u64> {
     let parse_resource = |from: &mut Fields| {
-        let (kind, count) = (from.text("Kind"), from.number("Value").unwrap_or(0));
+        let kind = from.text("Kind");
+        let count = from.number("Value").unwrap_or(0);
         Some((kind?, count))
     };
     let resources = from.objects("GenericResources", |from, _| {
@@ -119,8 +120,8 @@ fn parse_bounds(from: &mut Fields, before: &Bounds) -> Bounds {
         }),
         huge_pages: from.read_or_keep("HugepageLimits", &before.huge_pages, |from, key| {
             let limit = |from: &mut Fields, _| {
-                let (size, bytes) =
-                    (from.parse_with("PageSize", parse_bytes), from.number("Limit").unwrap_or(0));
+                let size = from.parse_with("PageSize", parse_bytes);
+                let bytes = from.number("Limit").unwrap_or(0);
                 Some((size?, bytes))
             };
             from.objects(key, limit).into_iter().collect()
@@ -146,7 +147,8 @@ fn parse_io_rates(from: &mut Fields) -> IoBound {
 
 fn parse_placement(from: &mut Fields, before: &Placement) -> Placement {
     let platform = |from: &mut Fields, _| {
-        let (os, arch) = (from.text("OS").unwrap_or_default(), from.text("Architecture").unwrap_or_default());
+        let os = from.text("OS").unwrap_or_default();
+        let arch = from.text("Architecture").unwrap_or_default();
         Some(Platform { os, arch })
     };
     Placement {
@@ -193,7 +195,8 @@ fn parse_affinities(from: &mut Fields, before: &[Affinity]) -> Vec<Affinity> {
 fn parse_preference(from: &mut Fields, before: Option<&PlacementPreference>) -> Option<PlacementPreference> {
     let spread = from.object("Spread", |from| from.parse_with("SpreadDescriptor", str::parse));
     let weighted = from.object("Weighted", |from| {
-        let (when, weight) = (from.parse_with("When", str::parse), from.number("Weight").unwrap_or(1));
+        let when = from.parse_with("When", str::parse);
+        let weight = from.number("Weight").unwrap_or(1);
         Some(PlacementPreference::Weighted { when: when?, weight })
     });
     let unknown = || before.filter(|before| matches!(before, PlacementPreference::Weighted { .. })).cloned();

@@ -29,7 +29,8 @@ pub(super) fn translate<'a>(routes: &mut RouteTranslator<'a, '_>, route: &'a Obj
         conditions.extend(conditions.is_empty().then(|| rule.at("matches")));
         for condition in conditions {
             reject_unsupported_fields(&condition, "path", routes.diagnostics);
-            let (path, mut options) = (condition["path"]["value"].as_str().unwrap_or("/"), options.clone());
+            let path = condition["path"]["value"].as_str().unwrap_or("/");
+            let mut options = options.clone();
             options.retain(|option| option != "strip-prefix" || path != "/");
             match (condition["path"]["type"].text(), path.starts_with('/')) {
                 ("" | "PathPrefix", true) => {}

@@ -41,7 +41,8 @@ pub(super) fn translate<'a>(routes: &mut RouteTranslator<'a, '_>, ingress: &'a O
             || ingress.annotation("kubernetes.io/ingress.allow-http") == Some("false");
         format!("{}{}", if redirects { "https://" } else { "" }, if host.is_empty() { "*" } else { host })
     };
-    let (mut hosts, mut covered) = (BTreeSet::new(), BTreeSet::new());
+    let mut hosts = BTreeSet::new();
+    let mut covered = BTreeSet::new();
     for rule in ingress.at("spec.rules").list() {
         let host = rule.at("host").text();
         hosts.insert(host);

@@ -99,7 +99,8 @@ impl NetworkPlan {
             if is_needed && network.is_none() { create_cluster_network(state) } else { Vec::new() };
         let is_owner = self.namespace == namespace_of(CLUSTER_NETWORK);
         if is_needed && !is_owner && network.is_none_or(|it| !it.is_usable_by(&self.namespace)) {
-            let (network, namespace) = (CLUSTER_NETWORK.to_owned(), self.namespace.clone());
+            let network = CLUSTER_NETWORK.to_owned();
+            let namespace = self.namespace.clone();
             requests.push(Request::ShareNetwork { network, namespace, action: ShareAction::Share });
         }
         let network = qualify(&self.namespace, DEFAULT_NETWORK);

@@ -119,7 +119,9 @@ pub(super) fn check_manual_labels(
 /// Groups an object's pods into the classes that selectors can tell apart; empty if it is not a workload.
 pub(super) fn classes(context: &Context<'_>, named_pods: &NamedPods, object: &Object) -> Vec<PodClass> {
     let Some(current) = object.pod_template() else { return Vec::new() };
-    let (kind, name, hash) = (object.kind(), object.name(), revision_hash(context.state, &current));
+    let kind = object.kind();
+    let name = object.name();
+    let hash = revision_hash(context.state, &current);
     let earlier = earlier_templates(context, object, &hash);
     let workload_pods = named_pods.by_workload.get(name).into_iter().flatten();
     let ordinals = BTreeSet::from_iter(
@@ -170,7 +172,8 @@ pub(super) fn selectors(classes: &[PodClass], matches: impl Fn(&Value) -> bool) 
 /// Sets the service's allow list from the workload's current pod template, and adds task subsets for pods whose network
 /// rules differ.
 pub(super) fn finish(workload: &mut Workload<'_>) {
-    let (classes, endpoint) = (std::mem::take(&mut workload.pods), &mut workload.service.spec.endpoint);
+    let classes = std::mem::take(&mut workload.pods);
+    let endpoint = &mut workload.service.spec.endpoint;
     let templates = Vec::from_iter(by_template(&classes));
     let Some((current, earlier)) = templates.split_last() else { return };
     endpoint.allow = catch_all_rules(current).allow.clone();

@@ -59,7 +59,8 @@ pub(super) fn translate(
             let excessive =
                 Vec::from_iter(selected.filter_map(|class| extend_allow_list(class, &rules).err()));
             if let Some(rule) = excessive.first() {
-                let (max, fix) = (Allow::LIST_MAX - 1, "select whole namespaces, or omit the ports");
+                let max = Allow::LIST_MAX - 1;
+                let fix = "select whole namespaces, or omit the ports";
                 diagnostics
                     .error(rule, format!("{key} would allow over {max} pairs of client and port; {fix}"));
             }
@@ -144,7 +145,8 @@ fn clients(
     }
     let mut clients = BTreeSet::new();
     for peer in rule.at("from").list() {
-        let (pods, scope) = (&peer["podSelector"], &peer["namespaceSelector"]);
+        let pods = &peer["podSelector"];
+        let scope = &peer["namespaceSelector"];
         if !peer["ipBlock"].is_null() || pods.is_null() && scope.is_null() {
             diagnostics.error(
                 &peer,

@@ -136,8 +136,8 @@ impl<'a> RouteTranslator<'a, '_> {
         purpose: &str,
         labels: Labels,
     ) -> Option<String> {
-        let (object, name) =
-            (self.context.get("Secret", secret)?, service_name(&format!("{secret}_{purpose}")));
+        let object = self.context.get("Secret", secret)?;
+        let name = service_name(&format!("{secret}_{purpose}"));
         if !self.contents.iter().any(|it| it.kind == ContentKind::Secret && it.name == name) {
             let value = |key: &&str| {
                 BASE64_STANDARD.decode(object.0["data"][*key].text()).ok().filter(|it| !it.is_empty())

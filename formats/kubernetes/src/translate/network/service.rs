@@ -72,7 +72,8 @@ pub(super) fn translate<'a>(
     diagnostics: &mut Diagnostics,
 ) -> Backends<'a> {
     let mut backends = Backends::new();
-    let (mut by_label, mut by_name) = (BTreeMap::<_, BTreeSet<usize>>::new(), BTreeMap::new());
+    let mut by_label = BTreeMap::<_, BTreeSet<usize>>::new();
+    let mut by_name = BTreeMap::new();
     for (index, workload) in workloads.iter_mut().enumerate() {
         by_name.insert(workload.service.spec.name.clone(), index);
         for class in &mut workload.pods {
@@ -144,7 +145,8 @@ fn connect<'a>(
     workloads: &mut Vec<Workload<'a>>,
     diagnostics: &mut Diagnostics,
 ) -> Result<Vec<usize>, InvalidEndpoint> {
-    let (spec, ports) = (&service.0["spec"], service.at("spec.ports").list());
+    let spec = &service.0["spec"];
+    let ports = service.at("spec.ports").list();
     let has_port =
         |index: &usize| ports.iter().any(|port| find_backend(port, &[*index], workloads).is_some());
     let serving = Vec::from_iter(selected.iter().copied().filter(has_port));

@@ -14,14 +14,16 @@ fn translate(api_version: &str, kind: &str, body: &str) -> String {
     let metadata = if body.starts_with("metadata") { "" } else { "metadata: {name: x}, " };
     let object = format!("{{apiVersion: {api_version}, kind: {kind}, {metadata}{body}}}");
     let objects = crate::manifest::objects(&[pod("api"), pod("web"), service.into(), object].join("\n---\n"));
-    let (state, mut diagnostics) = (State::default(), Diagnostics::default());
+    let state = State::default();
+    let mut diagnostics = Diagnostics::default();
     let mut translation =
         crate::translate::translate(&Context::new("default", &state, &objects), &mut diagnostics);
     let requests =
         translation.network.connect(&state, &|_| false, &Default::default(), &mut translation.workloads);
     let mut lines = Vec::from_iter(requests.iter().map(|it| format!("{it:?}")));
     for spec in translation.workloads.iter().map(|it| &it.service.spec) {
-        let (name, endpoint) = (&spec.name, &spec.endpoint);
+        let name = &spec.name;
+        let endpoint = &spec.endpoint;
         lines.extend(endpoint.named.iter().map(|it| format!("{name}: {it}")));
         lines.extend(endpoint.http.iter().map(|it| format!("{name}: {it}")));
         lines.extend(endpoint.ports.iter().map(|it| format!("{name}: {:?}:{}", it.published, it.target)));

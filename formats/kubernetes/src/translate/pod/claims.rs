@@ -120,7 +120,8 @@ fn host_path(storage: &Value) -> Option<String> {
 }
 
 fn nfs_spec(storage: &Value) -> VolumeSpec {
-    let (nfs, mut options) = (&storage["nfs"], storage["mountOptions"].strings());
+    let nfs = &storage["nfs"];
+    let mut options = storage["mountOptions"].strings();
     options.insert(0, format!("addr={}", nfs["server"].text()));
     // Default to NFSv4. `mount.nfs` would negotiate a version, but a direct kernel mount defaults to version 3.
     if !options.iter().any(|it| it.contains("vers=")) {

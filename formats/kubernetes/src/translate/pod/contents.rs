@@ -76,7 +76,8 @@ fn credentials<'a>(context: &Context<'a>, diagnostics: &mut Diagnostics) -> BTre
         }
         names.insert(name);
     }
-    let (mut credentials, kind) = (BTreeMap::new(), ContentKind::Credential);
+    let mut credentials = BTreeMap::new();
+    let kind = ContentKind::Credential;
     for object in names.into_iter().filter_map(|name| context.get("Secret", name)) {
         let data = object.at("data");
         let parse =
@@ -88,7 +89,8 @@ fn credentials<'a>(context: &Context<'a>, diagnostics: &mut Diagnostics) -> BTre
             continue;
         };
         for (address, login) in logins.entries() {
-            let (name, bytes) = (registry_host(address).to_owned(), login.to_string().into_bytes());
+            let name = registry_host(address).to_owned();
+            let bytes = login.to_string().into_bytes();
             if name.is_empty() || !name.chars().all(|c| c.is_ascii_alphanumeric() || ".-_:[]".contains(c)) {
                 diagnostics.warn(&data, "a login is not used, because its registry is not HOST or HOST:PORT");
                 continue;

@@ -37,7 +37,8 @@ impl PodTranslator<'_> {
             });
         }
         for entry in from.at("env").list() {
-            let (name, origin) = (entry["name"].text(), entry.at("valueFrom"));
+            let name = entry["name"].text();
+            let origin = entry.at("valueFrom");
             if origin.is_null() {
                 add_literal(name, entry["value"].text().to_owned(), container);
             } else if let Some((source, reference)) =
@@ -85,7 +86,8 @@ impl PodTranslator<'_> {
             return Some((self.resource_value(&reference, container)?.to_string(), None));
         }
         let path = origin.at("fieldRef.fieldPath").present()?;
-        let (text, field) = (|it: &str| Some((it.to_owned(), None)), |it| Some((String::new(), Some(it))));
+        let text = |it: &str| Some((it.to_owned(), None));
+        let field = |it| Some((String::new(), Some(it)));
         let subscript = path.text().strip_suffix("']").and_then(|it| it.split_once("['"));
         match subscript.unwrap_or((path.text(), "")) {
             ("metadata.name", "") | ("metadata.labels", "statefulset.kubernetes.io/pod-name") => {
@@ -173,7 +175,8 @@ fn remove_env_source(name: &str, options: &mut RuntimeOptions) {
 fn add_literal(name: &str, mut value: String, container: &mut ContainerSpec) {
     // A variable can have only one source. If the value extends the variable, as in `OPTS=$(OPTS) -v`, move the
     // original to an alias.
-    let (reference, options) = (format!("$({name})"), &mut container.options);
+    let reference = format!("$({name})");
+    let options = &mut container.options;
     if value.contains(&reference) {
         let alias = format!("RSWARM_ORIGINAL_{name}");
         let field =

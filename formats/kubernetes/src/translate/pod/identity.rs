@@ -70,7 +70,8 @@ impl PodTranslator<'_> {
     }
 
     pub(super) fn set_dns(&mut self, options: &mut RuntimeOptions) {
-        let (config, policy) = (self.spec.at("dnsConfig"), self.spec.at("dnsPolicy"));
+        let config = self.spec.at("dnsConfig");
+        let policy = self.spec.at("dnsPolicy");
         if *policy == "ClusterFirstWithHostNet" && options.host_network {
             self.diagnostics.warn(
                 &policy,
@@ -137,7 +138,8 @@ impl PodTranslator<'_> {
     }
 
     pub(super) fn check_service_account(&mut self) {
-        let (name, namespace) = (self.service_account(), self.context.namespace);
+        let name = self.service_account();
+        let namespace = self.context.namespace;
         let account = self.context.get("ServiceAccount", name);
         let default = account.and_then(|it| it.0["automountServiceAccountToken"].as_bool());
         let wants_token = self.spec["automountServiceAccountToken"].as_bool().or(default).unwrap_or(true);

@@ -48,13 +48,16 @@ fn deployed_links(deployed: &[EnvVar], own: &[EnvVar]) -> Vec<EnvVar> {
 /// allocated yet.
 pub(crate) fn service_links(service: &Object) -> Vec<EnvVar> {
     let upper = |name: &str| name.to_ascii_uppercase().replace('-', "_");
-    let (host, spec, mut variables) = (service.name(), &service.0["spec"], Vec::new());
+    let host = service.name();
+    let spec = &service.0["spec"];
+    let mut variables = Vec::new();
     let mut add = |suffix: &str, value: &str| {
         variables.push(EnvVar { name: upper(&format!("{host}_{suffix}")), value: value.into() })
     };
     let has_address = spec["clusterIP"] != "None" && spec["type"] != "ExternalName";
     for (index, port) in spec["ports"].items().iter().enumerate().filter(|_| has_address) {
-        let (number, protocol) = (port["port"].to_string(), port["protocol"].text().to_ascii_lowercase());
+        let number = port["port"].to_string();
+        let protocol = port["protocol"].text().to_ascii_lowercase();
         let url = format!("{protocol}://{host}:{number}");
         if index == 0 {
             add("SERVICE_HOST", host);

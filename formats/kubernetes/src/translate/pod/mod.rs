@@ -32,9 +32,11 @@ use std::time::Duration;
 
 /// Fills in the workload's containers, resources and host ports.
 pub fn translate(context: &Context<'_>, workload: &mut Workload<'_>, diagnostics: &mut Diagnostics) {
-    let (template, service) = (workload.template.clone(), &mut workload.service.spec);
+    let template = workload.template.clone();
+    let service = &mut workload.service.spec;
     let spec = template.at("spec");
-    let (main, init) = (spec.at("containers").list(), spec.at("initContainers").list());
+    let main = spec.at("containers").list();
+    let init = spec.at("initContainers").list();
     if main.is_empty() || main.len() + init.len() > CONTAINERS_MAX.into() {
         let message = format!("a pod needs 1 to {CONTAINERS_MAX} containers, including init containers");
         return diagnostics.error(&spec.at("containers"), message);
@@ -129,7 +131,8 @@ impl PodTranslator<'_> {
             self.set_hostname(&mut container);
             self.set_dns(&mut container.options);
             let ContainerResources { limits, reservations, .. } = std::mem::take(&mut container.resources);
-            (self.task.resources.limits, self.task.resources.reservations) = (limits, reservations);
+            self.task.resources.limits = limits;
+            self.task.resources.reservations = reservations;
         }
         self.task.containers.push(container);
     }

@@ -26,7 +26,8 @@ impl PodTranslator<'_> {
             };
         }
         if let Some((check, delay)) = self.probe(from, "readinessProbe") {
-            (container.readiness, container.options.ready_delay) = (Some(check), delay);
+            container.readiness = Some(check);
+            container.options.ready_delay = delay;
         }
         if let Some((mut check, delay)) = self.probe(from, "startupProbe") {
             let early = delay.as_secs().div_ceil(check.interval.as_secs());
@@ -48,7 +49,8 @@ impl PodTranslator<'_> {
         }
         let number = |name: &str, default: u32| field[name].integer().filter(|it| *it > 0).unwrap_or(default);
         let seconds = |name, default| Duration::from_secs(number(name, default).into());
-        let (interval, timeout) = (seconds("periodSeconds", 10), seconds("timeoutSeconds", 1));
+        let interval = seconds("periodSeconds", 10);
+        let timeout = seconds("timeoutSeconds", 1);
         Some((
             Readiness { probe, interval, timeout, retries: number("failureThreshold", 3) },
             seconds("initialDelaySeconds", 0),

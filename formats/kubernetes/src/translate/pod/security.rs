@@ -8,7 +8,8 @@ use rswarm_formats::short::normalize_capability;
 
 impl PodTranslator<'_> {
     pub(super) fn set_security(&mut self, from: &Field<'_>, container: &mut ContainerSpec) {
-        let (container_context, shared) = (from.at("securityContext"), self.spec.at("securityContext"));
+        let container_context = from.at("securityContext");
+        let shared = self.spec.at("securityContext");
         let setting = |name| container_context.at(name).present().unwrap_or_else(|| shared.at(name));
         container.user = self.parse_id(&setting("runAsUser")).map(|id| id.to_string());
         container.read_only = container_context["readOnlyRootFilesystem"].is_true();

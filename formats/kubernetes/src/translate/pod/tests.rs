@@ -16,7 +16,8 @@ fn translate(container: &str, pod: &str, more: &str) -> (TaskSpec, String) {
           selector: {{matchLabels: {{a: b}}}}, template: {{metadata: {{labels: {{a: b}}}},
           spec: {{containers: [{{name: app, image: x, {container}}}], {pod}}}}}}}}}\n{more}"
     ));
-    let (state, mut diagnostics) = (State::default(), Diagnostics::default());
+    let state = State::default();
+    let mut diagnostics = Diagnostics::default();
     let result = crate::translate::translate(&Context::new("default", &state, &all), &mut diagnostics);
     let task = TaskSpec::clone(&result.workloads[0].service.spec.task);
     for (kind, file) in task.containers[0].options.content_files() {

@@ -23,10 +23,11 @@ impl PodTranslator<'_> {
         }
         // Process parent paths first, so that a nested mount hides the parent's files at its path.
         mounts.sort_by_cached_key(|mount| absolute_path(mount["mountPath"].text()));
-        let (volumes, claims) =
-            (self.spec.at("volumes").list(), self.template.object.at("spec.volumeClaimTemplates").list());
+        let volumes = self.spec.at("volumes").list();
+        let claims = self.template.object.at("spec.volumeClaimTemplates").list();
         for mount in &mounts {
-            let (name, target) = (mount["name"].text(), absolute_path(mount["mountPath"].text()));
+            let name = mount["name"].text();
+            let target = absolute_path(mount["mountPath"].text());
             remove_files(&target, &mut container.options);
             if let Some(claim) = claims.iter().find(|it| it["metadata"]["name"] == name) {
                 self.mount_claim_template(claim, mount, container);

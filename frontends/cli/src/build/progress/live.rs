@@ -56,7 +56,8 @@ impl Screen {
         total: usize,
         (rows, columns): (usize, usize),
     ) -> String {
-        let (rows, width) = (rows.saturating_sub(2), columns - 1);
+        let rows = rows.saturating_sub(2);
+        let width = columns - 1;
         let tail_lines = (rows / running.len().max(1)).saturating_sub(1).min(TAIL_LINES);
         let mut lines = Vec::new();
         for step in running.values().take(rows) {

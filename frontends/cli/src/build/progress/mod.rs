@@ -149,7 +149,8 @@ impl<W: Write> BuildObserver for Display<W> {
     }
 
     fn step_changed(&mut self, number: usize, label: &str, mut status: pb::BuildStep) {
-        (status.name, status.reason) = (with_label(label, &status.name), sanitize(&status.reason));
+        status.name = with_label(label, &status.name);
+        status.reason = sanitize(&status.reason);
         let mut step = self.running.remove(&number).unwrap_or_else(|| {
             self.append_to_log(&format!("#{number} {}", status.name));
             let (status, partial_line, tail) = Default::default();

@@ -4,7 +4,8 @@
 /// since their string literals have their own escapes.
 pub fn expand_escapes(template: &str) -> String {
     let unescape = |text: &str| text.replace("\\t", "\t").replace("\\n", "\n");
-    let (mut expanded, mut rest) = (String::new(), template);
+    let mut expanded = String::new();
+    let mut rest = template;
     while let Some(open) = rest.find("{{") {
         let (text, action) = rest.split_at(open);
         let (action, after) = action.split_at(action_length(action));

@@ -51,7 +51,8 @@ pub(super) fn call(name: &str, arguments: &[Value], heading: bool) -> Result {
         }
         ("join", [Value::Nil, _]) => text(String::new()),
         ("pad", [value, before, after]) => {
-            let (before, after) = (expect_length(before)?, expect_length(after)?);
+            let before = expect_length(before)?;
+            let after = expect_length(after)?;
             match expect_string(value)? {
                 "" => text(String::new()),
                 inner => text(format!("{:before$}{inner}{:after$}", "", "")),

@@ -101,7 +101,8 @@ impl Template {
     }
 
     fn run(&self, value: &Value, heading: bool) -> Result<String, ExecError> {
-        let (out, variables) = (String::new(), Vec::new());
+        let out = String::new();
+        let variables = Vec::new();
         let mut run = eval::Evaluator {
             source: &self.source,
             tree: &self.tree,

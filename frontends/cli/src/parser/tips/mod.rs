@@ -61,7 +61,8 @@ pub fn replace(mut error: Error, root: &Command, args: &[OsString]) -> Error {
 
 /// The command that the words before `unknown` select, and its path: `service update`.
 fn command_before<'a>(unknown: &str, root: &'a Command, args: &[OsString]) -> (String, &'a Command) {
-    let (mut path, mut command) = (Vec::new(), root);
+    let mut path = Vec::new();
+    let mut command = root;
     let before = args.iter().skip(1).map(|word| word.to_string_lossy());
     for word in before.take_while(|word| word.split('=').next() != Some(unknown)) {
         if let Some(next) = command.find_subcommand(&*word) {
@@ -167,9 +168,11 @@ fn is_typo(one: &str, other: &str) -> bool {
     if one.len() <= 2 {
         return false;
     }
-    let (one, other) = (one.as_bytes(), other.as_bytes());
+    let one = one.as_bytes();
+    let other = other.as_bytes();
     let begin = one.iter().zip(other).take_while(|(a, b)| a == b).count();
-    let (one, other) = (&one[begin..], &other[begin..]);
+    let one = &one[begin..];
+    let other = &other[begin..];
     let end = one.iter().rev().zip(other.iter().rev()).take_while(|(a, b)| a == b).count();
     match (&one[..one.len() - end], &other[..other.len() - end]) {
         ([], [_]) | ([_], []) | ([_], [_]) => true,
@@ -277,7 +280,8 @@ mod tests {
         ] {
             assert!(tip(line).starts_with(report), "{line}: {}", tip(line));
         }
-        let (lists, updates) = (tip("rswarm ls"), tip("rswarm edit web"));
+        let lists = tip("rswarm ls");
+        let updates = tip("rswarm edit web");
         assert!(lists.contains("`service ls`") && lists.contains("`node ls`"), "{lists}");
         assert!(updates.contains("`service update`") && !updates.contains("`update`"), "{updates}");
     }

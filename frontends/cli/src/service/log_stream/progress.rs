@@ -35,7 +35,8 @@ impl Progress {
 
     /// Records a received line or line fragment. Returns `false` if it should be skipped, for example as a duplicate.
     pub(super) fn advance(&mut self, line: &pb::LogLine) -> bool {
-        let (key, at_ns) = ((line.task_id.clone(), line.task_name.clone()), line.at_ns);
+        let key = (line.task_id.clone(), line.task_name.clone());
+        let at_ns = line.at_ns;
         let precedes_tail = self.is_resumed && self.tail == Some(0) && at_ns / NS_PER_MS < self.started_at_ms;
         if precedes_tail && !self.positions.contains_key(&key) {
             return false;
@@ -47,7 +48,8 @@ impl Progress {
             return false;
         }
         position.count = if at_ns == position.last_ns { position.count + 1 } else { 1 };
-        (position.last_ns, position.duplicates) = (at_ns, 0);
+        position.last_ns = at_ns;
+        position.duplicates = 0;
         position.whole_lines += u64::from(!line.partial);
         true
     }
@@ -93,7 +95,8 @@ mod tests {
     /// Returns the new lines. A line is a task's ID, a time in milliseconds, and any text.
     fn receive(progress: &mut Progress, lines: &str) -> String {
         let new = lines.split_whitespace().filter(|text| {
-            let (task_id, at_ns) = (text[..1].to_owned(), text[1..2].parse::<u64>().unwrap() * NS_PER_MS);
+            let task_id = text[..1].to_owned();
+            let at_ns = text[1..2].parse::<u64>().unwrap() * NS_PER_MS;
             progress.advance(&pb::LogLine { task_id, task_name: "web.1".into(), at_ns, ..Default::default() })
         });
         Vec::from_iter(new).join(" ")

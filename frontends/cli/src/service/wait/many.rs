@@ -124,7 +124,8 @@ async fn watch_services(
     let mut messages = std::pin::pin!(stream::iter(streams).flatten_unordered(MAX_CONCURRENT_WATCHES));
     let mut waiting: PendingServices =
         services.into_iter().map(|service| (service, pb::ServiceProgress::default())).enumerate().collect();
-    let (mut progress, mut last_error) = (cx.new_progress(), None);
+    let mut progress = cx.new_progress();
+    let mut last_error = None;
     // Limit the height only on a terminal, where progress is redrawn in place. Other output prints each line once.
     let max_lines = if cx.is_terminal { TASKS_SHOWN_MAX + 2 } else { usize::MAX };
     while !waiting.is_empty() {

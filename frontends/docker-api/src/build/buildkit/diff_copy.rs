@@ -82,7 +82,8 @@ impl Transfer {
                 )));
             }
             // Copy the names so that they do not keep the whole packet, including its extended attributes, in memory.
-            (stat.path, stat.link) = (Bytes::copy_from_slice(&stat.path), Bytes::copy_from_slice(&stat.link));
+            stat.path = Bytes::copy_from_slice(&stat.path);
+            stat.link = Bytes::copy_from_slice(&stat.link);
             transfer.files.insert(stat.path.clone(), ListedFile { stat, id: Some(id) });
         }
         Ok(transfer)
@@ -107,8 +108,8 @@ impl Transfer {
             if prefetch_bytes > WINDOW_BYTES || self.window.len() == WINDOW_FILES {
                 break;
             }
-            let (id, missing_bytes) =
-                (file.id.take().ok_or_else(|| file_changed_error(path))?, file.stat.size);
+            let id = file.id.take().ok_or_else(|| file_changed_error(path))?;
+            let missing_bytes = file.stat.size;
             self.window.push_back(Download {
                 id,
                 path: path.clone(),

@@ -64,7 +64,8 @@ mod tests {
             modified_ns,
             ..Default::default()
         };
-        let (cache, hash) = (HashCache::default(), digest(&SHA256, b"x"));
+        let cache = HashCache::default();
+        let hash = digest(&SHA256, b"x");
         cache.insert("app", &file("a", 1, 1), hash);
         cache.insert("", &file("a", 1, 1), hash);
         cache.insert("app", &file("a", 1, 0), hash);

@@ -71,7 +71,8 @@ impl Jobs {
 
 impl Job {
     fn new() -> Self {
-        let ((returned, released), (progress, status)) = (oneshot::channel(), mpsc::channel(16));
+        let (returned, released) = oneshot::channel();
+        let (progress, status) = mpsc::channel(16);
         Self {
             solve: Some((released, progress)),
             status: Some(status),

@@ -30,7 +30,8 @@ use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 
 pub(crate) async fn open_control(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
-    let (client, builds) = (authorized_client(api).await?, api.shared.builds.clone());
+    let client = authorized_client(api).await?;
+    let builds = api.shared.builds.clone();
     upgrade(api, call, Box::new(|connection| Box::pin(control::serve(connection, client, builds))))
 }
 

@@ -38,7 +38,8 @@ impl Progress {
     }
 
     pub(super) async fn step(&mut self, step: pb::BuildStep) {
-        let (now, state) = (now_ms(), step.state());
+        let now = now_ms();
+        let state = step.state();
         let started = *self.started_ms.entry(step.id).or_insert(now.saturating_sub(step.elapsed_us / 1000));
         let completed = (state != State::Running).then_some(now);
         let transfer = (step.done_bytes > 0).then(|| VertexStatus {

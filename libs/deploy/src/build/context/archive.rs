@@ -59,8 +59,9 @@ impl Archive {
     fn read(input: &mut dyn Read) -> Result<Self> {
         let mut reader = tarball::Reader::new(BufReader::with_capacity(128 << 10, input));
         let file = tempfile::tempfile().context("cannot create a temporary file")?;
-        let (mut archive, mut data, mut end) =
-            (Self::default(), BufWriter::with_capacity(128 << 10, file), 0);
+        let mut archive = Self::default();
+        let mut data = BufWriter::with_capacity(128 << 10, file);
+        let mut end = 0;
         while let Some(header) = reader.next()? {
             let path = normalize(&header.path);
             let kind = match header.kind {

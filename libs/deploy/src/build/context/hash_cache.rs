@@ -79,7 +79,8 @@ impl HashCache {
 
     /// Reads the file, and marks it as used.
     fn read(&self) -> io::Result<Vec<u8>> {
-        let (file, mut bytes) = (File::open(&self.file)?, Vec::new());
+        let file = File::open(&self.file)?;
+        let mut bytes = Vec::new();
         let _ = file.set_modified(SystemTime::now());
         file.take(BYTES_MAX).read_to_end(&mut bytes)?;
         Ok(bytes)

@@ -126,7 +126,8 @@ pub fn read_error(path: &[u8], error: &io::Error) -> anyhow::Error {
 fn hash_missing(tree: &dyn Tree, entries: &mut Entries) -> Result<usize> {
     let missing = entries.iter_mut().filter(|(_, entry)| entry.kind == Kind::File && entry.sha256.is_none());
     let missing: Vec<_> = missing.collect();
-    let (count, queue) = (missing.len(), Mutex::new(missing));
+    let count = missing.len();
+    let queue = Mutex::new(missing);
     let next = || queue.lock().unwrap_or_else(PoisonError::into_inner).pop();
     let work = || {
         let mut buffer = vec![0; 128 << 10];

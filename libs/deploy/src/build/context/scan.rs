@@ -92,7 +92,8 @@ impl<'a> Scanner<'a> {
     /// `with_file` is set.
     fn follow(&mut self, directory: &[u8], path: &[u8], with_file: bool) -> Result<Option<(Vec<u8>, Kind)>> {
         let mut remaining: Vec<Vec<u8>> = components(path).rev().map(Vec::from).collect();
-        let (mut directory, mut links) = (directory.to_vec(), 0);
+        let mut directory = directory.to_vec();
+        let mut links = 0;
         while let Some(name) = remaining.pop() {
             if name == b".." {
                 directory.truncate(split(&directory).0.len());

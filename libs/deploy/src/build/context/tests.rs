@@ -96,7 +96,8 @@ fn only_listed_files_are_served_and_never_through_links() {
 fn hashes_are_cached_unless_files_are_recent_or_changed() {
     let before = SystemTime::now();
     let (temp, mut context) = create("a b ../cache/old");
-    let (directory, later) = (temp.path().join("cache"), before + Duration::from_hours(1));
+    let directory = temp.path().join("cache");
+    let later = before + Duration::from_hours(1);
     fs::File::open(directory.join("old")).unwrap().set_modified(SystemTime::UNIX_EPOCH).unwrap();
     let cache = HashCache::new(directory.clone(), Path::new("context"));
     context.hash_cache = Some(cache.clone());
@@ -128,7 +129,8 @@ fn standard_input_is_an_archive_or_a_dockerfile() {
         header.set_cksum();
         tar.append(&header, name.as_bytes()).unwrap();
     }
-    let (tar, mut gzipped) = (tar.into_inner().unwrap(), Vec::new());
+    let tar = tar.into_inner().unwrap();
+    let mut gzipped = Vec::new();
     for member in tar.chunks(1000) {
         flate2::read::GzEncoder::new(member, flate2::Compression::fast()).read_to_end(&mut gzipped).unwrap();
     }

@@ -55,8 +55,8 @@ impl BuiltImage {
     /// Reads the built image that [`Self::apply`] pinned in a service spec.
     fn from_spec(spec: &ServiceSpec) -> Option<Self> {
         let (name, digest) = spec.task.containers.first()?.image.split_once('@')?;
-        let (platforms, node) =
-            (spec.task.placement.platforms.clone(), spec.labels.get(BUILT_ON_LABEL)?.clone());
+        let platforms = spec.task.placement.platforms.clone();
+        let node = spec.labels.get(BUILT_ON_LABEL)?.clone();
         Some(Self { name: name.to_owned(), digest: digest.to_owned(), platforms, node })
     }
 }

@@ -72,7 +72,8 @@ impl<'a> ProjectBuilds<'a> {
         selected: &'a Declared,
         policy: BuildPolicy,
     ) -> Result<Self> {
-        let (mut wanted, mut errors) = (BTreeSet::new(), Vec::new());
+        let mut wanted = BTreeSet::new();
+        let mut errors = Vec::new();
         for (name, build) in selected.builds.iter().filter(|(name, _)| selected.services.contains_key(*name))
         {
             let is_wanted = match policy {
@@ -154,7 +155,8 @@ impl<'a> ProjectBuilds<'a> {
         if users.is_empty() {
             return Ok(Vec::new());
         }
-        let (deployed, mut notes) = (DeployedImages::fetch(client, stack).await?, Vec::new());
+        let deployed = DeployedImages::fetch(client, stack).await?;
+        let mut notes = Vec::new();
         for (service, image, build) in users {
             let own_build = self.selected.builds.get(service);
             let found = match own_build {
@@ -220,7 +222,8 @@ impl<'a> ProjectBuilds<'a> {
         stack: &str,
         saves_plan: bool,
     ) -> Result<Vec<Warning>> {
-        let (deployed, mut warnings) = (DeployedImages::fetch(client, stack).await?, Vec::new());
+        let deployed = DeployedImages::fetch(client, stack).await?;
+        let mut warnings = Vec::new();
         for (service, image, build) in self.services_using(self.order.builds()) {
             let (resolved, warning) = match deployed.find_any(client, service, image).await? {
                 Some(resolved) => (
@@ -245,8 +248,8 @@ impl<'a> ProjectBuilds<'a> {
     /// Waits until a second manager has each image, so that the update does not depend on this node.
     pub(super) async fn replicate(&self, frontend: &mut dyn Frontend, client: &Client) -> Result<()> {
         for reference in self.images.values().map(BuiltImage::reference).collect::<BTreeSet<_>>() {
-            let (name, mut builds) =
-                (reference.split('@').next().unwrap_or_default().to_owned(), client.builds());
+            let name = reference.split('@').next().unwrap_or_default().to_owned();
+            let mut builds = client.builds();
             let mut copy = std::pin::pin!(builds.replicate(pb::CopyImageRequest { reference }));
             let copied = match tokio::time::timeout(std::time::Duration::from_secs(2), &mut copy).await {
                 Ok(copied) => copied,

@@ -37,14 +37,17 @@ impl Stream {
         read[6..8].copy_from_slice(&20u16.to_ne_bytes());
         read[8..10].copy_from_slice(&16u16.to_ne_bytes());
         let packet = &mut read[VIRTIO_HEADER_LEN..];
-        (packet[0], packet[8], packet[9]) = (0x45, 64, 6);
+        packet[0] = 0x45;
+        packet[8] = 64;
+        packet[9] = 6;
         packet[2..4].copy_from_slice(&((HEADERS + length) as u16).to_be_bytes());
         packet[12..16].copy_from_slice(&address(self.from));
         packet[16..20].copy_from_slice(&address(1 - self.from));
         packet[20..22].copy_from_slice(&self.port.to_be_bytes());
         packet[23] = 80;
         packet[24..28].copy_from_slice(&self.sent.to_be_bytes());
-        (packet[32], packet[33]) = (0x50, 0x10);
+        packet[32] = 0x50;
+        packet[33] = 0x10;
         read.extend((self.sent..).take(length).map(|at| self.byte(at)));
         self.sent += length as u32;
         read

@@ -29,7 +29,8 @@ impl AcmeServer {
         let acme_server = acme::AcmeServer::new(Ipv4Addr::LOCALHOST, has_record).expect("an ACME server");
         let acme_server = Arc::new(acme_server);
         let (stop, stopped) = oneshot::channel();
-        let (netns, serving) = (sandbox.netns.clone(), acme_server.clone());
+        let netns = sandbox.netns.clone();
+        let serving = acme_server.clone();
         let run = move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
             runtime.expect("a runtime").block_on(async {

@@ -48,7 +48,8 @@ impl Heredoc {
 
     /// Separates a line into redirections such as `<<EOF`, and the other words.
     pub fn extract(line: &str) -> (Vec<Self>, Vec<&str>) {
-        let (mut heredocs, mut other_words) = (Vec::new(), Vec::new());
+        let mut heredocs = Vec::new();
+        let mut other_words = Vec::new();
         let mut words = words::split_words(line, '\\');
         let mut in_arithmetic = false;
         while let Some(word) = words.next() {

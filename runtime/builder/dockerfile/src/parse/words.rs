@@ -12,7 +12,8 @@ pub fn split_first(text: &str) -> (&str, &str) {
 
 /// Splits at the first whitespace that is neither quoted nor escaped. The word keeps its quotes.
 pub fn split_word(text: &str, escape: char) -> (&str, &str) {
-    let (mut chars, mut open_quote) = (text.char_indices(), None);
+    let mut chars = text.char_indices();
+    let mut open_quote = None;
     while let Some((at, c)) = chars.next() {
         match open_quote {
             None if c.is_whitespace() => return (&text[..at], text[at..].trim_start()),
@@ -35,7 +36,9 @@ pub fn split_words(mut text: &str, escape: char) -> impl Iterator<Item = &str> {
 
 /// Removes quotes and escape characters, but leaves variables.
 pub fn unquote(word: &str, escape: char) -> String {
-    let (mut text, mut chars, mut open_quote) = (String::new(), word.chars(), None);
+    let mut text = String::new();
+    let mut chars = word.chars();
+    let mut open_quote = None;
     while let Some(c) = chars.next() {
         match open_quote {
             None if c == '"' || c == '\'' => open_quote = Some(c),
@@ -70,7 +73,9 @@ pub fn parse_list(text: &str) -> Result<Vec<String>, String> {
 
 /// Splits one CSV record (RFC 4180) into its fields.
 pub fn split_csv(text: &str) -> Result<Vec<String>, String> {
-    let (mut fields, mut field, mut is_quoted) = (Vec::new(), String::new(), false);
+    let mut fields = Vec::new();
+    let mut field = String::new();
+    let mut is_quoted = false;
     let mut chars = text.chars().peekable();
     while let Some(c) = chars.next() {
         match c {

@@ -10,8 +10,9 @@ use crate::{Copy, CopySource, GitUrl, IgnoreRules, Source, glob, path};
 /// Returns the history entry and the operation.
 pub fn plan(state: &State, command: &CopyCommand, from: &Sources) -> Result<(String, Copy), String> {
     let optional = |text| state.expand(text).map(|value| Some(value).filter(|value| !value.is_empty()));
-    let (chown, chmod, checksum) =
-        (optional(&command.chown)?, optional(&command.chmod)?, optional(&command.checksum)?);
+    let chown = optional(&command.chown)?;
+    let chmod = optional(&command.chmod)?;
+    let checksum = optional(&command.checksum)?;
     if checksum.is_some() && command.paths.len() != 1 {
         return Err("--checksum needs exactly one URL; use one ADD for each source".to_owned());
     }

@@ -38,7 +38,8 @@ pub fn plan(
     if !missing_images.is_empty() {
         return Ok(PlanOutcome::NeedsImages(missing_images));
     }
-    let (mut stages, mut states) = (Vec::<Stage>::new(), Vec::<State>::new());
+    let mut stages = Vec::<Stage>::new();
+    let mut states = Vec::<State>::new();
     for node in &nodes {
         let (state, platform) = match &node.base {
             Source::Stage(base) => (states[*base].inherit(), &stages[*base].platform),

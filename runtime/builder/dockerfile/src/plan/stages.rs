@@ -92,7 +92,8 @@ impl<'a> Resolver<'a> {
     /// Sorts the stages topologically with a depth-first search, and converts stage indexes from Dockerfile order to
     /// plan order.
     fn sort(&mut self, target: usize, errors: &mut Diagnostics) -> Vec<Node<'a>> {
-        let (mut nodes, mut positions) = (Vec::new(), BTreeMap::new());
+        let mut nodes = Vec::new();
+        let mut positions = BTreeMap::new();
         let mut path = vec![(target, self.visit(target, errors))];
         while !self.build.budget.is_exhausted()
             && let Some((index, mut node)) = path.pop()

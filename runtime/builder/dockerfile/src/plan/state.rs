@@ -247,7 +247,8 @@ impl<'a> State<'a> {
 
     fn set_workdir(&mut self, text: &str) -> Result<(String, Option<Operation>), String> {
         let written = self.expand(text)?;
-        let (path, user) = (self.absolute(&written)?, self.text("User")?);
+        let path = self.absolute(&written)?;
+        let user = self.text("User")?;
         // As in Docker, an absolute WORKDIR is stored as written, without normalization.
         let stored = if written.starts_with('/') { written } else { path.clone() };
         self.config.insert("WorkingDir".to_owned(), json!(stored));

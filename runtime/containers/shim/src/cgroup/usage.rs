@@ -216,11 +216,14 @@ impl UsageReader<'_> {
         [usage.periods, usage.throttled_periods, usage.throttled_ns] =
             parse_stat_fields(self.read("cpu", "cpu.stat"), names);
         let [user, system] = parse_stat_fields(self.read("cpuacct", "cpuacct.stat"), ["user", "system"]);
-        (usage.user_cpu_ns, usage.system_cpu_ns) = (user * CLOCK_TICK_NS, system * CLOCK_TICK_NS);
+        usage.user_cpu_ns = user * CLOCK_TICK_NS;
+        usage.system_cpu_ns = system * CLOCK_TICK_NS;
         let bytes = self.read("blkio", "blkio.throttle.io_service_bytes");
-        (usage.read_bytes, usage.written_bytes) = (sum_by_key(bytes, "Read "), sum_by_key(bytes, "Write "));
+        usage.read_bytes = sum_by_key(bytes, "Read ");
+        usage.written_bytes = sum_by_key(bytes, "Write ");
         let operations = self.read("blkio", "blkio.throttle.io_serviced");
-        (usage.reads, usage.writes) = (sum_by_key(operations, "Read "), sum_by_key(operations, "Write "));
+        usage.reads = sum_by_key(operations, "Read ");
+        usage.writes = sum_by_key(operations, "Write ");
         usage
     }
 

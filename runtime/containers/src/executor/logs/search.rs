@@ -231,7 +231,8 @@ mod tests {
     #[test]
     fn a_damaged_archive_is_reported_after_the_other_matches() {
         let directory = tempfile::tempdir().unwrap();
-        let (path, archive) = (directory.path(), directory.path().join("log.1.gz"));
+        let path = directory.path();
+        let archive = directory.path().join("log.1.gz");
         fs::write(path.join("log"), "\0".repeat(3 * BLOCK_BYTES) + "\n" + &record(2, "stdout F a2")).unwrap();
         let mut out = flate2::GzBuilder::new().write(File::create(&archive).unwrap(), Default::default());
         out.write_all(record(1, "stdout F a1").as_bytes()).unwrap();

@@ -9,7 +9,8 @@ use super::RequestError;
 /// The scheme, host and port of a URL. A default port is omitted, because some proxies spell it out.
 pub fn url_origin(url: &str) -> String {
     let Ok(uri) = url.parse::<Uri>() else { return String::new() };
-    let (scheme, host) = (uri.scheme_str().unwrap_or_default(), uri.host().unwrap_or_default());
+    let scheme = uri.scheme_str().unwrap_or_default();
+    let host = uri.host().unwrap_or_default();
     let port = uri.port_u16().filter(|port| !matches!((scheme, *port), ("https", 443) | ("http", 80)));
     let port = port.map_or(String::new(), |port| format!(":{port}"));
     format!("{scheme}://{}{port}", host.to_ascii_lowercase())

@@ -55,7 +55,8 @@ fn split_param_value(text: &str) -> (String, &str) {
         let end = text.find([' ', '\t', ',']).unwrap_or(text.len());
         return (text[..end].to_owned(), &text[end..]);
     };
-    let (mut value, mut characters) = (String::new(), quoted.chars());
+    let mut value = String::new();
+    let mut characters = quoted.chars();
     while let Some(character) = characters.next() {
         match character {
             '"' => break,

@@ -24,7 +24,8 @@ pub fn client_config(host: &str, registries: &RegistrySettings) -> Result<Option
             return rejected_error(subject(), "not a PEM certificate");
         }
     }
-    let (roots, provider) = (Arc::new(roots), Arc::new(rustls::crypto::ring::default_provider()));
+    let roots = Arc::new(roots);
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
     let Ok(webpki) = WebPkiServerVerifier::builder_with_provider(roots.clone(), provider.clone()).build()
     else {
         return Ok(None);

@@ -47,7 +47,8 @@ impl<F: Fn(u64) + Send + Sync + Clone + 'static> Payload for Upload<'_, F> {
             let file = tokio::fs::File::open(self.path).await;
             let file =
                 file.map_err(|error| RequestError::Protocol(format!("cannot read the blob: {error}")))?;
-            let (sent, mut sent_bytes) = (self.on_progress.clone(), 0);
+            let sent = self.on_progress.clone();
+            let mut sent_bytes = 0;
             let frames = tokio_util::io::ReaderStream::with_capacity(file, 128 << 10).map_ok(move |bytes| {
                 sent_bytes += bytes.len() as u64;
                 sent(sent_bytes);

@@ -65,7 +65,9 @@ pub struct Scanner {
 impl Scanner {
     /// Opens the source tree at `root`, assuming that the sync target is empty.
     pub fn open(root: &Path) -> io::Result<Self> {
-        let (tracked_files, links, buffer) = (HashMap::new(), HashMap::new(), vec![0; BLOCK_BYTES]);
+        let tracked_files = HashMap::new();
+        let links = HashMap::new();
+        let buffer = vec![0; BLOCK_BYTES];
         Ok(Self {
             root: open_directory(root)?,
             tracked_files,
@@ -185,7 +187,8 @@ impl Scanner {
             _ => {}
         }
         if let Some(first) = self.hard_links.get(&(stat.st_dev, stat.st_ino)).filter(|_| stat.st_nlink > 1) {
-            (entry.is_link, entry.target) = (true, first.clone());
+            entry.is_link = true;
+            entry.target = first.clone();
         } else if entry.file_type() == FileType::RegularFile {
             return self.scan_file(parent, name, path, &stat, sink);
         } else if entry.file_type() == FileType::Symlink {
@@ -283,7 +286,8 @@ impl Scanner {
         sink: ChangeSink<'_>,
     ) -> io::Result<BTreeMap<u64, u128>> {
         let size = stat.st_size.cast_unsigned();
-        let (mut hashes, mut offset) = (BTreeMap::new(), 0);
+        let mut hashes = BTreeMap::new();
+        let mut offset = 0;
         while offset < size {
             if is_sparse(stat) {
                 offset = match seek(file, SeekFrom::Data(offset)) {

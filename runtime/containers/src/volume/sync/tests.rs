@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 
 /// Each path with its mode, its time, its contents or target, and the first path of its inode.
 fn describe(root: &Path) -> BTreeMap<PathBuf, (u32, i64, Vec<u8>, PathBuf)> {
-    let (mut open, mut paths) = (vec![root.to_owned()], Vec::new());
+    let mut open = vec![root.to_owned()];
+    let mut paths = Vec::new();
     while let Some(path) = open.pop() {
         if path.symlink_metadata().unwrap().is_dir() {
             open.extend(fs::read_dir(&path).unwrap().map(|entry| entry.unwrap().path()));
@@ -17,8 +18,8 @@ fn describe(root: &Path) -> BTreeMap<PathBuf, (u32, i64, Vec<u8>, PathBuf)> {
     paths.sort();
     let mut inodes = BTreeMap::new();
     let described = paths.into_iter().map(|path| {
-        let (metadata, name) =
-            (path.symlink_metadata().unwrap(), path.strip_prefix(root).unwrap().to_owned());
+        let metadata = path.symlink_metadata().unwrap();
+        let name = path.strip_prefix(root).unwrap().to_owned();
         let contents = match fs::read_link(&path) {
             Ok(target) => target.into_os_string().into_encoded_bytes(),
             Err(_) => fs::read(&path).unwrap_or_default(),
@@ -31,7 +32,8 @@ fn describe(root: &Path) -> BTreeMap<PathBuf, (u32, i64, Vec<u8>, PathBuf)> {
 
 /// Runs a round, and returns the bytes of data that it has sent.
 fn round(scanner: &mut Scanner, target: &Path) -> usize {
-    let (mut writer, mut sent) = (Writer::open(target).unwrap(), 0);
+    let mut writer = Writer::open(target).unwrap();
+    let mut sent = 0;
     let mut apply = |change: Change| {
         sent += if let Change::Data { bytes, .. } = &change { bytes.len() } else { 0 };
         writer.apply(change)
@@ -56,7 +58,8 @@ fn sample() -> tempfile::TempDir {
 
 #[test]
 fn a_later_round_sends_only_the_blocks_that_have_changed() {
-    let (source, target) = (sample(), tempfile::tempdir().unwrap());
+    let source = sample();
+    let target = tempfile::tempdir().unwrap();
     let mut scanner = Scanner::open(source.path()).unwrap();
     assert_eq!(round(&mut scanner, target.path()), 3 * BLOCK_BYTES + 5 + 3);
     assert!(target.path().join("sparse").metadata().unwrap().blocks() < 1024, "holes stay holes");
@@ -68,7 +71,8 @@ fn a_later_round_sends_only_the_blocks_that_have_changed() {
 
 #[test]
 fn a_clone_follows_its_source_with_or_without_reflinks() {
-    let (source, target) = (sample(), tempfile::tempdir().unwrap());
+    let source = sample();
+    let target = tempfile::tempdir().unwrap();
     let mut scanner = Scanner::open(source.path()).unwrap();
     scanner.clone_files_into(target.path()).unwrap();
     round(&mut scanner, target.path());
@@ -80,11 +84,13 @@ fn a_clone_follows_its_source_with_or_without_reflinks() {
 #[test]
 fn writes_through_a_mapping_reach_the_target() {
     use std::os::fd::AsRawFd as _;
-    let (source, target) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let source = tempfile::tempdir().unwrap();
+    let target = tempfile::tempdir().unwrap();
     let file =
         File::options().read(true).write(true).create_new(true).open(source.path().join("mapped")).unwrap();
     file.set_len(4096).unwrap();
-    let (access, shared) = (nix::libc::PROT_READ | nix::libc::PROT_WRITE, nix::libc::MAP_SHARED);
+    let access = nix::libc::PROT_READ | nix::libc::PROT_WRITE;
+    let shared = nix::libc::MAP_SHARED;
     // SAFETY: a new mapping of one page of an open file.
     let page = unsafe { nix::libc::mmap(std::ptr::null_mut(), 4096, access, shared, file.as_raw_fd(), 0) };
     assert_ne!(page, nix::libc::MAP_FAILED);
@@ -96,8 +102,8 @@ fn writes_through_a_mapping_reach_the_target() {
     while file.metadata().unwrap().modified().unwrap().elapsed().unwrap_or_default().as_secs() < 4 {
         std::thread::sleep(std::time::Duration::from_millis(100));
     }
-    let (mut scanner, mut writer) =
-        (Scanner::open(source.path()).unwrap(), Writer::open(target.path()).unwrap());
+    let mut scanner = Scanner::open(source.path()).unwrap();
+    let mut writer = Writer::open(target.path()).unwrap();
     scanner.scan_round(true, &mut |change| writer.apply(change)).unwrap();
     write(2);
     round(&mut scanner, target.path());
@@ -108,7 +114,8 @@ fn writes_through_a_mapping_reach_the_target() {
 
 #[test]
 fn a_target_that_has_the_files_receives_no_data() {
-    let (source, target) = (sample(), tempfile::tempdir().unwrap());
+    let source = sample();
+    let target = tempfile::tempdir().unwrap();
     round(&mut Scanner::open(source.path()).unwrap(), target.path());
     fs::write(target.path().join("extra"), "left").unwrap();
     let mut scanner = Scanner::open(source.path()).unwrap();
@@ -119,7 +126,8 @@ fn a_target_that_has_the_files_receives_no_data() {
 
 #[test]
 fn an_archive_restores_the_tree_and_a_truncated_one_is_an_error() {
-    let (source, target) = (sample(), tempfile::tempdir().unwrap());
+    let source = sample();
+    let target = tempfile::tempdir().unwrap();
     let mut bytes = Vec::new();
     archive::pack(source.path(), &mut bytes).unwrap();
     archive::unpack(&bytes[..], target.path()).unwrap();
@@ -131,11 +139,13 @@ fn an_archive_restores_the_tree_and_a_truncated_one_is_an_error() {
 
 #[test]
 fn no_change_escapes_the_tree() {
-    let (outside, target) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let outside = tempfile::tempdir().unwrap();
+    let target = tempfile::tempdir().unwrap();
     fs::write(outside.path().join("secret"), "kept").unwrap();
     symlink(outside.path(), target.path().join("exit")).unwrap();
     let before = describe(outside.path());
-    let (uid, gid) = (rustix::process::getuid().as_raw(), rustix::process::getgid().as_raw());
+    let uid = rustix::process::getuid().as_raw();
+    let gid = rustix::process::getgid().as_raw();
     let file = |path: &str| Entry { path: path.into(), mode: 0o100_644, uid, gid, ..Entry::default() };
     let absolute = outside.path().join("secret").display().to_string();
     for path in ["exit/secret", "exit/new/file", "../secret", "a/../../secret", &absolute] {
@@ -186,7 +196,8 @@ proptest! {
         rounds in prop::collection::vec(prop::collection::vec((0..8u8, 0..7usize, 0..7usize, 0..800_000u64), 1..10), 1..5),
         restarts: bool,
     ) {
-        let (source, target) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let source = tempfile::tempdir().unwrap();
+        let target = tempfile::tempdir().unwrap();
         let mut scanner = Scanner::open(source.path()).unwrap();
         for mutations in rounds {
             mutations.into_iter().for_each(|mutation| drop(mutate(source.path(), mutation)));

@@ -36,7 +36,8 @@ pub struct Writer {
 impl Writer {
     /// Opens the existing directory `root`.
     pub fn open(root: &Path) -> io::Result<Self> {
-        let (root, names) = (Arc::new(open_directory(root)?), vec![0; XATTR_MAX]);
+        let root = Arc::new(open_directory(root)?);
+        let names = vec![0; XATTR_MAX];
         Ok(Self {
             root,
             cached_parent: None,
@@ -237,7 +238,8 @@ impl Writer {
 
 /// Starts asynchronous writeback. Errors are ignored here, since the sync at the end of the round reports them.
 fn start_writeback(file: &File, offset: u64) {
-    let (offset, length) = (offset.cast_signed(), WRITEBACK_BYTES.cast_signed());
+    let offset = offset.cast_signed();
+    let length = WRITEBACK_BYTES.cast_signed();
     // SAFETY: the call takes no pointers, and the descriptor is open.
     unsafe { nix::libc::sync_file_range(file.as_raw_fd(), offset, length, nix::libc::SYNC_FILE_RANGE_WRITE) };
 }

@@ -221,9 +221,11 @@ fn report(name: &str, [number, first, second, third]: [libc::c_long; 4]) {
 }
 
 pub fn who() {
-    let (uid, gid) = (rustix::process::getuid().as_raw(), rustix::process::getgid().as_raw());
+    let uid = rustix::process::getuid().as_raw();
+    let gid = rustix::process::getgid().as_raw();
     let groups: Vec<u32> = rustix::process::getgroups().unwrap().iter().map(|group| group.as_raw()).collect();
-    let (home, here) = (std::env::var("HOME").unwrap(), std::env::current_dir().unwrap());
+    let home = std::env::var("HOME").unwrap();
+    let here = std::env::current_dir().unwrap();
     println!("{uid}:{gid} {groups:?} home={home} in {}", here.display());
     status().iter().filter(|line| line.starts_with("Cap")).for_each(|line| println!("{line}"));
     if let Ok(mut stdout) = File::options().write(true).open("/dev/stdout") {
@@ -258,7 +260,8 @@ pub fn limit(path: &Path) {
 
 /// Writes the given amount to a file, or as much as is allowed. Returns the number of bytes.
 pub fn fill(path: &str, mebibytes: usize) -> usize {
-    let (chunk, mut file) = ([1; 64 << 10], File::create_new(path).unwrap());
+    let chunk = [1; 64 << 10];
+    let mut file = File::create_new(path).unwrap();
     for written in (0..mebibytes << 20).step_by(chunk.len()) {
         if let Err(error) = file.write_all(&chunk) {
             assert!(matches!(error.raw_os_error(), Some(libc::EDQUOT | libc::ENOSPC)), "{error}");

@@ -227,8 +227,8 @@ fn threads(count: usize) {
 fn huge_pages(pages_max: usize) -> usize {
     const BYTES: usize = 2 << 20;
     let page = || {
-        let (read_write, flags) =
-            (libc::PROT_READ | libc::PROT_WRITE, libc::MAP_PRIVATE | libc::MAP_ANONYMOUS);
+        let read_write = libc::PROT_READ | libc::PROT_WRITE;
+        let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS;
         let flags = flags | libc::MAP_HUGETLB | libc::MAP_HUGE_2MB;
         // SAFETY: the kernel chooses a free address.
         let at = unsafe { libc::mmap(std::ptr::null_mut(), BYTES, read_write, flags, -1, 0) };

@@ -62,7 +62,8 @@ impl Fixture {
         let mut rpc = route("a.test/rpc", two_at.port());
         rpc.target.protocol = Protocol::Http2;
         let task = Task { network: 1, address: Ipv4Addr::LOCALHOST };
-        let (name, routes) = ("web".to_owned(), vec![route("a.test", one_at.port()), rpc]);
+        let name = "web".to_owned();
+        let routes = vec![route("a.test", one_at.port()), rpc];
         let service = Service { name, routes, tasks: vec![task], ..Service::default() };
         let generated = rcgen::generate_simple_self_signed(["a.test".to_owned()]).expect("a certificate");
         let certificate = generated.cert.pem();
@@ -74,7 +75,8 @@ impl Fixture {
         let gateway = Gateway::new(Connector::Direct, timeouts);
         gateway.apply(&table);
         let closing = CancellationToken::new();
-        let ((without, plain), (with, tls)) = (listen().await, listen().await);
+        let (without, plain) = listen().await;
+        let (with, tls) = listen().await;
         crate::serve_on_workers(&gateway, without, false, &closing);
         crate::serve_on_workers(&gateway, with, true, &closing);
         Self { plain, tls, certificate, roots, closing }

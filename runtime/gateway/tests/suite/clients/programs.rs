@@ -29,7 +29,8 @@ async fn curl_gets_a_response_by_each_protocol() {
         ("https", fixture.tls.port(), "--http1.1", "1.1"),
         ("https", fixture.tls.port(), "--http2", "2"),
     ] {
-        let (url, resolve) = (format!("{scheme}://a.test:{port}/"), format!("a.test:{port}:127.0.0.1"));
+        let url = format!("{scheme}://a.test:{port}/");
+        let resolve = format!("a.test:{port}:127.0.0.1");
         let arguments = ["-sS", option, "--noproxy", "*", "--cacert", certificate, "--resolve", &resolve];
         let more = ["-w", "%{http_version} %{http_code}", "-d", "12345", &url];
         let Some(report) = output("curl", &[&arguments[..], &more].concat()).await else { return };
@@ -45,8 +46,10 @@ async fn an_upload_may_outlast_the_idle_timeout() {
     let file = directory.path().join("file");
     std::fs::write(&file, vec![7; 400_000]).expect("a file");
     let file = file.to_str().expect("a readable path");
-    let (port, rate) = (fixture.plain.port(), "100k");
-    let (url, resolve) = (format!("http://a.test:{port}/"), format!("a.test:{port}:127.0.0.1"));
+    let port = fixture.plain.port();
+    let rate = "100k";
+    let url = format!("http://a.test:{port}/");
+    let resolve = format!("a.test:{port}:127.0.0.1");
     let message =
         ["-sS", "--noproxy", "*", "--resolve", &resolve, "--limit-rate", rate, "--upload-file", file, &url];
     let Some(report) = output("curl", &message).await else { return };

@@ -36,7 +36,8 @@ fn counts(proxy: &Proxy) -> CanaryCounts {
 /// Sends requests, and returns how many failed.
 async fn failures(proxy: &Proxy, requests: usize, cookie: &str) -> u64 {
     let request = format!("GET / HTTP/1.1\r\nhost: a\r\ncookie: {cookie}\r\n\r\n");
-    let (mut stream, mut failed) = (proxy.send(b"").await, 0);
+    let mut stream = proxy.send(b"").await;
+    let mut failed = 0;
     for _ in 0..requests {
         stream.write_all(request.as_bytes()).await.expect("it is open");
         failed += u64::from(!head(&mut stream).await.starts_with("HTTP/1.1 200"));

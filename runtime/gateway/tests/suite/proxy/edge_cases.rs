@@ -13,7 +13,8 @@ async fn relayed(response: String) -> (String, usize) {
     let count = Arc::new(AtomicUsize::new(0));
     let counted = count.clone();
     let task = move |mut stream| {
-        let (response, counted) = (response.clone(), counted.clone());
+        let response = response.clone();
+        let counted = counted.clone();
         async move {
             head(&mut stream).await;
             counted.fetch_add(1, Ordering::SeqCst);
@@ -45,7 +46,8 @@ async fn a_response_that_is_not_http_is_a_bad_gateway_and_is_not_retried() {
 
 #[tokio::test]
 async fn targets_that_other_proxies_accept_reach_the_task() {
-    let (proxy, long) = (Proxy::echoing(&[]).await, "/a".repeat(10_000));
+    let proxy = Proxy::echoing(&[]).await;
+    let long = "/a".repeat(10_000);
     for (sent, seen) in
         [("/q?up{job=\"x\"}<1", "/q?up{job=%22x%22}%3C1"), ("/a`<\\b", "/a%60%3C%5Cb"), (&long, &long)]
     {

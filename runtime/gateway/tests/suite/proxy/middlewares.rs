@@ -55,7 +55,8 @@ async fn forward_auth_is_asked_about_the_rewritten_path() {
     let mut route =
         Route::new("*/api".parse().expect("a rule"), listener.local_addr().expect("an address").port());
     options::apply(&["strip-prefix".into()], &mut route).expect("a valid option");
-    let (address, upstream) = ("http://web/".into(), Some(("web".into(), route.target)));
+    let address = "http://web/".into();
+    let upstream = Some(("web".into(), route.target));
     route.middlewares.push(Middleware::ForwardAuth(ForwardAuth {
         address,
         upstream,

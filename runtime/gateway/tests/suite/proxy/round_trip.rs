@@ -119,17 +119,22 @@ proptest! {
         (mut sent, mut reply) in (message(), message()),
     ) {
         if version == Version::HTTP_10 {
-            (sent.has_length, sent.has_trailer, reply.has_trailer) = (true, false, false);
+            sent.has_length = true;
+            sent.has_trailer = false;
+            reply.has_trailer = false;
         }
         if method == "HEAD" || [204, 304].contains(&status) {
-            (reply.chunks, reply.has_length, reply.has_trailer) = (Vec::new(), false, false);
+            reply.chunks = Vec::new();
+            reply.has_length = false;
+            reply.has_trailer = false;
         }
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
         let (at_task, at_client) = runtime.block_on(soon(async {
             let (seen, mut requests) = mpsc::unbounded_channel();
             let reply = reply.clone();
             let task = service_fn(move |request: Request<Incoming>| {
-                let (seen, reply) = (seen.clone(), reply.clone());
+                let seen = seen.clone();
+                let reply = reply.clone();
                 async move {
                     let (head, body) = request.into_parts();
                     let target = head.uri.path_and_query().expect("a target").to_string();
@@ -146,7 +151,8 @@ proptest! {
             let request = Request::builder().method(method).version(version).uri(uri).header("host", "a.test").header("te", "trailers");
             let (mut head, ()) = request.body(()).expect("a request").into_parts();
             let body = sent.write(&mut head.headers, version == Version::HTTP_11);
-            let (request, stream) = (Request::from_parts(head, body), TokioIo::new(TcpStream::connect(proxy.address).await.expect("it listens")));
+            let request = Request::from_parts(head, body);
+            let stream = TokioIo::new(TcpStream::connect(proxy.address).await.expect("it listens"));
             let response = if version == Version::HTTP_2 {
                 let (mut sender, connection) = http2::handshake(TokioExecutor::new(), stream).await.expect("HTTP/2");
                 tokio::spawn(connection);

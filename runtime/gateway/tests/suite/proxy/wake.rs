@@ -22,7 +22,8 @@ fn idle(wake_timeout: Option<Duration>) -> Service {
 
 /// The service with a task whose socket is not listening yet.
 fn running() -> (Service, TcpSocket) {
-    let (mut service, socket) = (idle(MINUTE), TcpSocket::new_v4().expect("a socket"));
+    let mut service = idle(MINUTE);
+    let socket = TcpSocket::new_v4().expect("a socket");
     socket.bind((Ipv4Addr::LOCALHOST, 0).into()).expect("a free port");
     service.routes[0].target.port = socket.local_addr().expect("an address").port();
     service.tasks.push(Task { network: 1, address: Ipv4Addr::LOCALHOST });
@@ -37,7 +38,8 @@ fn demand(proxy: &Proxy) -> DemandCounts {
 async fn a_thousand_requests_wait_until_the_task_listens_and_more_are_rejected() {
     let limit = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }).expect("a higher limit");
-    let (proxy, mut clients) = (Proxy::for_service(&idle(MINUTE)).await, Vec::new());
+    let proxy = Proxy::for_service(&idle(MINUTE)).await;
+    let mut clients = Vec::new();
     for _ in 0..1_000 {
         clients.push(proxy.send(POST).await);
     }
@@ -77,7 +79,8 @@ async fn a_request_waits_for_the_wake_timeout_unless_the_service_is_stopped() {
 #[tokio::test]
 async fn requests_that_race_with_scaling_to_zero_reach_the_next_task() {
     let (service, socket) = running();
-    let (proxy, listener) = (Proxy::for_service(&service).await, socket.listen(8).expect("a listener"));
+    let proxy = Proxy::for_service(&service).await;
+    let listener = socket.listen(8).expect("a listener");
     let interrupted = proxy.send(GET).await;
     let (mut accepted, _) = soon(listener.accept()).await.expect("a connection");
     head(&mut accepted).await;

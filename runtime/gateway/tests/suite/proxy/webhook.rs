@@ -16,7 +16,8 @@ async fn only_a_signed_post_of_limited_size_reaches_the_daemon() {
     // This daemon exits after one request.
     tokio::spawn(async move {
         let mut stream = BufReader::new(listener.accept().await?.0);
-        let (mut line, mut body) = (String::new(), [0; 2]);
+        let mut line = String::new();
+        let mut body = [0; 2];
         stream.read_line(&mut line).await?;
         let Request::Webhook(call) = serde_json::from_str(&line)? else { panic!("{line}") };
         stream.write_u8(RESPONSE_OK).await?;
