@@ -18,23 +18,30 @@ use crate::files;
 
 /// Mounts the layers, topmost first, and opens the root of the tree. An empty helper directory is created in `tmp`.
 pub fn open(layers: &[PathBuf], tmp: &Path) -> io::Result<OwnedFd> {
-    const MOUNT_METHODS: [MountMethod; 2] = [mount_per_layer, mount_legacy];
-    let first = usize::from(!overlay_supports_lowerdir_append());
-    open_with_methods(layers, tmp, &MOUNT_METHODS[first..])
+    open_with_options(layers, tmp, &[])
 }
 
+/// Like [`open`], with further options of overlayfs.
+pub(crate) fn open_with_options(layers: &[PathBuf], tmp: &Path, options: &Options) -> io::Result<OwnedFd> {
+    const MOUNT_METHODS: [MountMethod; 2] = [mount_per_layer, mount_legacy];
+    let first = usize::from(!overlay_supports_lowerdir_append());
+    open_with_methods(layers, tmp, options, &MOUNT_METHODS[first..])
+}
+
+type Options = [(&'static str, &'static str)];
+
 /// A method of mounting layers. The second argument is a directory that it can use as a mount point.
-type MountMethod = fn(&[&Path], &Path) -> io::Result<OwnedFd>;
+type MountMethod = fn(&[&Path], &Path, &Options) -> io::Result<OwnedFd>;
 
 /// Opens the tree with the first method that works.
-fn open_with_methods(layers: &[PathBuf], tmp: &Path, methods: &[MountMethod]) -> io::Result<OwnedFd> {
+fn open_with_methods(layers: &[PathBuf], tmp: &Path, options: &Options, methods: &[MountMethod]) -> io::Result<OwnedFd> {
     // Add an empty bottom layer: overlayfs needs at least two layers, and does not honor whiteouts in the lowest.
     let lowest = tmp.join("nothing");
     fs::create_dir_all(&lowest)?;
     let layers: Vec<&Path> = layers.iter().chain([&lowest]).map(PathBuf::as_path).collect();
     let mut tree = Err(io::ErrorKind::Unsupported.into());
     for method in methods {
-        tree = method(&layers, &lowest);
+        tree = method(&layers, &lowest, options);
         if tree.is_ok() {
             break;
         }
@@ -43,13 +50,16 @@ fn open_with_methods(layers: &[PathBuf], tmp: &Path, methods: &[MountMethod]) ->
 }
 
 /// Passes each layer as a separate `lowerdir+` option, which requires Linux 6.8.
-fn mount_per_layer(layers: &[&Path], _: &Path) -> io::Result<OwnedFd> {
+fn mount_per_layer(layers: &[&Path], _: &Path, options: &Options) -> io::Result<OwnedFd> {
     let overlay = fsopen("overlay", FsOpenFlags::FSOPEN_CLOEXEC)?;
     for layer in layers {
         fsconfig_set_string(overlay.as_fd(), "lowerdir+", *layer)?;
     }
     if in_user_namespace() {
         fsconfig_set_flag(overlay.as_fd(), "userxattr")?;
+    }
+    for (key, value) in options {
+        fsconfig_set_string(overlay.as_fd(), *key, *value)?;
     }
     fsconfig_create(overlay.as_fd())?;
     let attributes = MountAttrFlags::MOUNT_ATTR_RDONLY
@@ -60,7 +70,7 @@ fn mount_per_layer(layers: &[&Path], _: &Path) -> io::Result<OwnedFd> {
 
 /// Passes all layers in one option. `fsconfig` accepts only 255 bytes; `mount` accepts a page, but also attaches the
 /// tree. So this runs in a thread's private mount namespace, where the mount cannot leak.
-fn mount_legacy(layers: &[&Path], mount_point: &Path) -> io::Result<OwnedFd> {
+fn mount_legacy(layers: &[&Path], mount_point: &Path, options: &Options) -> io::Result<OwnedFd> {
     let attached = || -> io::Result<OwnedFd> {
         let none = None::<&str>;
         unshare(CloneFlags::CLONE_NEWNS)?;
@@ -72,9 +82,10 @@ fn mount_legacy(layers: &[&Path], mount_point: &Path) -> io::Result<OwnedFd> {
         let names: Vec<String> =
             opened.iter().map(|layer| format!("/proc/self/fd/{}", layer.as_raw_fd())).collect();
         let marks = if in_user_namespace() { ",userxattr" } else { "" };
-        let options = format!("lowerdir={}{marks}", names.join(":"));
+        let mut data = format!("lowerdir={}{marks}", names.join(":"));
+        data.extend(options.iter().map(|(key, value)| format!(",{key}={value}")));
         let flags = MsFlags::MS_RDONLY | MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
-        mount(Some("overlay"), mount_point, Some("overlay"), flags, Some(options.as_str()))?;
+        mount(Some("overlay"), mount_point, Some("overlay"), flags, Some(data.as_str()))?;
         let clone = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
         Ok(open_tree(rustix::fs::CWD, mount_point, clone)?)
     };
@@ -116,7 +127,7 @@ mod tests {
             .unwrap();
         let tmp = directory.path().join("tmp");
         for method in [mount_per_layer as MountMethod, mount_legacy] {
-            let tree = open_with_methods(&layers, &tmp, &[method]).unwrap();
+            let tree = open_with_methods(&layers, &tmp, &[], &[method]).unwrap();
             assert_eq!(read(&tree, "srv/all").as_deref(), Some("0"), "the topmost layer wins");
             assert_eq!(read(&tree, "srv/126").as_deref(), Some(""));
             assert_eq!(read(&tree, "srv/5"), None, "a layer above has removed it");
@@ -135,9 +146,9 @@ mod tests {
         let layer = directory.path().join("layer");
         fs::create_dir(&layer).unwrap();
         fs::write(layer.join("file"), "text").unwrap();
-        let rejects: MountMethod = |_, _| Err(io::Error::from_raw_os_error(nix::libc::EINVAL));
+        let rejects: MountMethod = |_, _, _| Err(io::Error::from_raw_os_error(nix::libc::EINVAL));
         let tmp = directory.path().join("tmp");
-        let tree = open_with_methods(&[layer], &tmp, &[rejects, mount_legacy]).unwrap();
+        let tree = open_with_methods(&[layer], &tmp, &[], &[rejects, mount_legacy]).unwrap();
         assert_eq!(read(&tree, "file").as_deref(), Some("text"));
     }
 }

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use std::io;
 
 /// The ID shown for a file whose owner is outside the mapped range, as in the kernel.
-const NOBODY: u32 = 65534;
+pub(super) const NOBODY: u32 = 65534;
 
 /// The range of host user and group IDs that is mapped into a container's user namespace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -18,8 +18,8 @@ pub struct IdRange {
 
 impl IdRange {
     /// Maps a host ID to a container ID.
-    pub(super) fn container_id(self, id: u32) -> u32 {
-        id.checked_sub(self.first).filter(|id| *id < self.count).unwrap_or(NOBODY)
+    pub(super) fn container_id(self, id: u32) -> Option<u32> {
+        id.checked_sub(self.first).filter(|id| *id < self.count)
     }
 
     /// Maps a container ID to a host ID.

@@ -32,6 +32,8 @@ const DEPTH_MAX: usize = 200;
 pub struct Root {
     directory: OwnedFd,
     ids: Option<IdRange>,
+    /// Whether an ID outside the range already is the container's.
+    has_container_ids: bool,
 }
 
 impl Root {
@@ -40,11 +42,24 @@ impl Root {
     pub fn with_ids(self, ids: Option<IdRange>) -> Self {
         Self { ids, ..self }
     }
+
+    /// Sets the range for reading files as they are on disk. Those have the container's own IDs, except in a writable
+    /// layer that could not be ID-mapped.
+    #[must_use]
+    pub fn with_stored_ids(self, ids: Option<IdRange>) -> Self {
+        Self { ids, has_container_ids: true, ..self }
+    }
+
+    /// The ID that the container sees for a file's owner or group.
+    fn container_id(&self, id: u32) -> u32 {
+        let unmapped = if self.has_container_ids { id } else { ids::NOBODY };
+        self.ids.map_or(id, |ids| ids.container_id(id).unwrap_or(unmapped))
+    }
 }
 
 impl From<OwnedFd> for Root {
     fn from(directory: OwnedFd) -> Self {
-        Self { directory, ids: None }
+        Self { directory, ids: None, has_container_ids: false }
     }
 }
 

@@ -1,6 +1,6 @@
 //! Packs files of a root directory into an archive.
 
-use super::{Backend, DEPTH_MAX, IdRange, Native, Root, invalid_input};
+use super::{Backend, DEPTH_MAX, Native, Root, invalid_input};
 use rustix::fs::{Dir, FileType, OFlags, Stat};
 use rustix::io::Errno;
 use std::fs::File;
@@ -36,7 +36,7 @@ pub(super) fn pack_with<B: Backend>(
         io::Error::new(error.kind(), format!("{}: {error}", path.display()))
     })?;
     let mut builder = Builder::new(out);
-    pack_entry::<B>(&mut builder, &handle, name, 0, root.ids)?;
+    pack_entry::<B>(&mut builder, &handle, name, 0, root)?;
     builder.finish()?;
     builder.get_mut().flush()
 }
@@ -46,13 +46,13 @@ fn pack_entry<B: Backend>(
     handle: &B::Handle,
     name: &Path,
     depth: usize,
-    ids: Option<IdRange>,
+    root: &Root,
 ) -> io::Result<()> {
     if depth > DEPTH_MAX {
         return Err(invalid_input(format!("{} is deeper than {DEPTH_MAX} directories", name.display())));
     }
     let stat = B::stat(handle)?;
-    let mut header = build_header(&stat, ids);
+    let mut header = build_header(&stat, root);
     match FileType::from_raw_mode(stat.st_mode) {
         FileType::Directory => {
             header.set_entry_type(EntryType::Directory);
@@ -67,7 +67,7 @@ fn pack_entry<B: Backend>(
                 match B::find_entry(&directory, inner) {
                     Ok(child) => {
                         let name = name.join(std::ffi::OsStr::from_bytes(inner.to_bytes()));
-                        pack_entry::<B>(builder, &child, &name, depth + 1, ids)?;
+                        pack_entry::<B>(builder, &child, &name, depth + 1, root)?;
                     }
                     // The file was removed after it was listed.
                     Err(Errno::NOENT) => {}
@@ -104,13 +104,12 @@ fn pack_entry<B: Backend>(
     }
 }
 
-fn build_header(stat: &Stat, ids: Option<IdRange>) -> Header {
-    let to_container = |id: u32| ids.map_or(id, |ids| ids.container_id(id));
+fn build_header(stat: &Stat, root: &Root) -> Header {
     let mut header = Header::new_gnu();
     #[allow(clippy::useless_conversion, reason = "a mode has 16 bits on macOS")]
     header.set_mode(u32::from(stat.st_mode) & 0o7777);
-    header.set_uid(to_container(stat.st_uid).into());
-    header.set_gid(to_container(stat.st_gid).into());
+    header.set_uid(root.container_id(stat.st_uid).into());
+    header.set_gid(root.container_id(stat.st_gid).into());
     header.set_mtime(u64::try_from(stat.st_mtime).unwrap_or(0));
     header.set_size(0);
     header

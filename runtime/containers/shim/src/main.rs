@@ -17,6 +17,7 @@ mod log;
 mod log_file;
 mod oci;
 mod overlay;
+mod owners;
 mod paths;
 mod process;
 mod reaper;

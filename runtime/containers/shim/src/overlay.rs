@@ -2,7 +2,7 @@
 
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use crate::bundle::{Bundle, Mount};
 use crate::paths::create_dir_or_file;
@@ -11,9 +11,24 @@ use crate::sys::{
     mount_legacy,
 };
 
+/// The directories and options of one overlay.
+pub struct Layers<'a> {
+    /// Topmost first.
+    pub lower: &'a [PathBuf],
+    pub upper: &'a Path,
+    pub work: &'a Path,
+    pub options: &'a [(&'a str, &'a str)],
+}
+
 pub fn mount(bundle: &Bundle, mount_point: &Path) -> Result<()> {
-    mount_layers(bundle, mount_point)?;
-    replace_symlinked_mount_targets(bundle, mount_point)
+    let launch = &bundle.launch_options;
+    if launch.lower.is_empty() {
+        let path = bundle.directory.join(&bundle.spec.root.path);
+        let tree = sys::open_tree(libc::AT_FDCWD, &path.to_string_lossy(), true)?;
+        return sys::move_mount(&tree, &sys::open(mount_point, libc::O_PATH | libc::O_DIRECTORY)?);
+    }
+    let options = layer_options(bundle);
+    mount_layers(&Layers { lower: &launch.lower, upper: &launch.upper, work: &launch.work, options }, mount_point)
 }
 
 /// The overlayfs options that keep the writable layer from referring to lower layers. Empty unless
@@ -27,16 +42,10 @@ fn layer_options(bundle: &Bundle) -> &'static [(&'static str, &'static str)] {
     }
 }
 
-fn mount_layers(bundle: &Bundle, mount_point: &Path) -> Result<()> {
-    let launch = &bundle.launch_options;
+pub fn mount_layers(layers: &Layers<'_>, mount_point: &Path) -> Result<()> {
     let target = sys::open(mount_point, libc::O_PATH | libc::O_DIRECTORY)?;
-    if launch.lower.is_empty() {
-        let path = bundle.directory.join(&bundle.spec.root.path);
-        let tree = sys::open_tree(libc::AT_FDCWD, &path.to_string_lossy(), true)?;
-        return sys::move_mount(&tree, &target);
-    }
     if !rswarm_shim::overlay_supports_lowerdir_append() {
-        return mount_with_option_string(bundle, mount_point);
+        return mount_with_option_string(layers, mount_point);
     }
     let overlay = FileSystem::open("overlay")?;
     let set = |key: &str, path: &Path| {
@@ -44,23 +53,22 @@ fn mount_layers(bundle: &Bundle, mount_point: &Path) -> Result<()> {
             |error| StartFailure::from_io(format_args!("overlay {key}={}", path.display()), &error);
         overlay.set(key, Some(path.as_os_str().as_encoded_bytes())).map_err(rejected)
     };
-    launch.lower.iter().try_for_each(|layer| set("lowerdir+", layer))?;
+    layers.lower.iter().try_for_each(|layer| set("lowerdir+", layer))?;
     if sys::in_user_namespace() {
         overlay.set("userxattr", None).map_err(|error| StartFailure::from_io("overlay userxattr", &error))?;
     }
     // The writable layer need not survive a crash. Without this option, each unmount would sync the whole
     // underlying file system.
     overlay.set("volatile", None).map_err(|error| StartFailure::from_io("overlay volatile", &error))?;
-    layer_options(bundle).iter().try_for_each(|(key, value)| set(key, Path::new(value)))?;
-    set("upperdir", &launch.upper)?;
-    set("workdir", &launch.work)?;
+    layers.options.iter().try_for_each(|(key, value)| set(key, Path::new(value)))?;
+    set("upperdir", layers.upper)?;
+    set("workdir", layers.work)?;
     sys::move_mount(&overlay.mount(0)?, &target)
 }
 
 /// Mounts the overlay with a single option string. That is limited to one page, so layers are passed as descriptors.
-fn mount_with_option_string(bundle: &Bundle, mount_point: &Path) -> Result<()> {
-    let launch = &bundle.launch_options;
-    let directories = launch.lower.iter().chain([&launch.upper, &launch.work]);
+fn mount_with_option_string(layers: &Layers<'_>, mount_point: &Path) -> Result<()> {
+    let directories = layers.lower.iter().map(PathBuf::as_path).chain([layers.upper, layers.work]);
     let opened: Vec<OwnedFd> =
         directories.map(|path| sys::open(path, libc::O_PATH | libc::O_DIRECTORY)).collect::<Result<_>>()?;
     let mut names: Vec<String> =
@@ -70,7 +78,7 @@ fn mount_with_option_string(bundle: &Bundle, mount_point: &Path) -> Result<()> {
     let userxattr = if sys::in_user_namespace() { ",userxattr" } else { "" };
     let mut data =
         format!("lowerdir={},upperdir={upper},workdir={work},volatile{userxattr}", names.join(":"));
-    data.extend(layer_options(bundle).iter().map(|(key, value)| format!(",{key}={value}")));
+    data.extend(layers.options.iter().map(|(key, value)| format!(",{key}={value}")));
     let data = c_string(data)?;
     let overlay = Some(c"overlay");
     mount_legacy(overlay, &c_path(mount_point)?, overlay, 0, Some(&data), "mount overlay")
@@ -78,7 +86,7 @@ fn mount_with_option_string(bundle: &Bundle, mount_point: &Path) -> Result<()> {
 
 /// Replaces symlinks with regular files at the mount targets of generated files, such as `/etc/resolv.conf`. In full
 /// OS images, such symlinks point to files of a service that is not running, or into a directory hidden by a mount.
-fn replace_symlinked_mount_targets(bundle: &Bundle, mount_point: &Path) -> Result<()> {
+pub fn replace_symlinked_mount_targets(bundle: &Bundle, mount_point: &Path) -> Result<()> {
     let root = sys::open(mount_point, libc::O_PATH | libc::O_DIRECTORY)?;
     let is_ours = |mount: &&Mount| {
         mount.kind.as_deref() == Some("bind")

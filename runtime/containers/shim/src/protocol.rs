@@ -25,6 +25,8 @@ pub const JOURNAL_SOCKET: &str = "/run/systemd/journal/socket";
 pub const SHIM_LOG_FILE: &str = "shim.log";
 /// The mount point of the container's root, in the container's own mount namespace only.
 pub const ROOT_DIR: &str = "rootfs";
+/// Exists if the layers could not be ID-mapped. The writable layer then has host IDs, and uses overlayfs's `metacopy`.
+pub const OWNERS_DIR: &str = "owners";
 /// Marks a bind mount whose files are already owned by the container's mapped host IDs.
 pub const PREOWNED_MOUNT_OPTION: &str = "x-rswarm.owned";
 /// The directory for an external OCI runtime's files, in the run directory.

@@ -11,7 +11,7 @@ use std::path::Path;
 use rswarm_shim::protocol::{PREOWNED_MOUNT_OPTION, ROOT_DIR};
 
 use crate::bundle::{Bundle, DeviceNode, Mount};
-use crate::overlay;
+use crate::{overlay, owners};
 use crate::paths::{create_path, open_if_exists};
 use crate::subpath::clone_source;
 use crate::sys::{
@@ -27,21 +27,15 @@ pub fn build(bundle: &Bundle, users: Option<&UserNamespace>) -> Result<()> {
     unsafe { libc::umask(0) };
     let mut propagating = clone_propagating_mounts(bundle)?;
     mount_legacy(None, c"/", None, libc::MS_PRIVATE | libc::MS_REC, None, "make mounts private")?;
-    if let Some(users) = users {
-        users.create_files_as_root()?;
-        // ID-map the bundle directory and the image layers, so that their files have the right owners inside the user
-        // namespace.
-        users.mount_idmapped_view(&bundle.directory)?;
-        bundle.launch_options.lower.iter().try_for_each(|layer| users.mount_idmapped_view(layer))?;
-    }
     let mount_point = bundle.directory.join(ROOT_DIR);
-    overlay::mount(bundle, &mount_point).map_err(|failure| match users {
-        Some(_) => StartFailure::setup_error(format!(
-            "{}; in a user namespace, this needs Linux 5.19, whose overlayfs takes ID-mapped layers",
-            failure.message
-        )),
-        None => failure,
-    })?;
+    let mapping = match users {
+        Some(users) => Some(mount_for_user_namespace(bundle, users, &mount_point)?),
+        None => {
+            overlay::mount(bundle, &mount_point)?;
+            None
+        }
+    };
+    overlay::replace_symlinked_mount_targets(bundle, &mount_point)?;
     // The kernel rejects new proc and sysfs mounts in a mount namespace that has no fully visible instance,
     // so all file systems are created before the old root is detached.
     let mut mounts = Vec::new();
@@ -55,7 +49,7 @@ pub fn build(bundle: &Bundle, users: Option<&UserNamespace>) -> Result<()> {
             let source = propagating.remove(&mount.destination);
             mounts.push((
                 mount.destination.clone(),
-                create_detached_mount(mount, bundle, users, source).map_err(failed)?,
+                create_detached_mount(mount, bundle, mapping, source).map_err(failed)?,
             ));
         }
         if mount.destination == "/dev" && sys::in_user_namespace() {
@@ -99,7 +93,42 @@ pub fn build_for_external_runtime(bundle: &Bundle, mount_point: &Path) -> Result
     // SAFETY: `unshare` affects only this process, which is single-threaded.
     check(unsafe { libc::unshare(libc::CLONE_NEWNS) }, "unshare mount namespace")?;
     mount_legacy(None, c"/", None, libc::MS_PRIVATE | libc::MS_REC, None, "make mounts private")?;
-    overlay::mount(bundle, mount_point)
+    overlay::mount(bundle, mount_point)?;
+    overlay::replace_symlinked_mount_targets(bundle, mount_point)
+}
+
+/// How a user namespace's mounts get their owners.
+#[derive(Clone, Copy)]
+struct Mapping<'a> {
+    users: &'a UserNamespace,
+    /// Whether the bundle's directory is ID-mapped as a whole, with the generated files in it.
+    is_bundle_mapped: bool,
+}
+
+/// Mounts the overlay so that its files have the right owners inside the user namespace.
+fn mount_for_user_namespace<'a>(
+    bundle: &Bundle,
+    users: &'a UserNamespace,
+    mount_point: &Path,
+) -> Result<Mapping<'a>> {
+    users.create_files_as_root()?;
+    let lower = &bundle.launch_options.lower;
+    let mut views = Vec::new();
+    let mounted = [&bundle.directory].into_iter().chain(lower).try_for_each(|directory| {
+        users.mount_idmapped_view(directory)?;
+        views.push(directory);
+        Ok(())
+    });
+    match mounted.and_then(|()| overlay::mount(bundle, mount_point)) {
+        Ok(()) => Ok(Mapping { users, is_bundle_mapped: true }),
+        Err(failure) if lower.is_empty() => Err(failure),
+        // An old kernel's refusal is a plain `EINVAL`. Any other cause fails the second attempt too.
+        Err(_) => {
+            views.iter().rev().try_for_each(|directory| sys::detach(directory))?;
+            owners::mount_shifted(bundle, users, mount_point)?;
+            Ok(Mapping { users, is_bundle_mapped: false })
+        }
+    }
 }
 
 fn pivot_into(mount_point: &Path) -> Result<()> {
@@ -140,9 +169,10 @@ fn clone_propagating_mounts(bundle: &Bundle) -> Result<BTreeMap<String, OwnedFd>
 fn create_detached_mount(
     mount: &Mount,
     bundle: &Bundle,
-    users: Option<&UserNamespace>,
+    mapping: Option<Mapping<'_>>,
     copied: Option<OwnedFd>,
 ) -> Result<OwnedFd> {
+    let users = mapping.map(|mapping| mapping.users);
     let (attributes, options) = split_mount_options(&mount.options);
     let kind = mount.kind.as_deref().unwrap_or("bind");
     match kind {
@@ -159,7 +189,9 @@ fn create_detached_mount(
                 }
             };
             let is_owned = mount.options.iter().any(|option| option == PREOWNED_MOUNT_OPTION);
-            if let Some(users) = users.filter(|_| !is_owned && !source.starts_with(&bundle.directory)) {
+            let is_mapped =
+                source.starts_with(&bundle.directory) && mapping.is_some_and(|mapping| mapping.is_bundle_mapped);
+            if let Some(users) = users.filter(|_| !is_owned && !is_mapped) {
                 users.idmap_mount(&tree, recursive).map_err(|failure| {
                     StartFailure::setup_error(format!(
                         "{} is on a file system without ID-mapped mounts, which a user namespace requires: {}",

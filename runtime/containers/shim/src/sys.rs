@@ -284,6 +284,13 @@ pub fn mount_legacy(
     check(result, context).map(drop)
 }
 
+/// Removes a mount from this mount namespace. Its file system goes once nothing uses it.
+pub fn detach(path: &Path) -> Result<()> {
+    let name = c_path(path)?;
+    // SAFETY: `name` is a C string that outlives the call.
+    check(unsafe { libc::umount2(name.as_ptr(), libc::MNT_DETACH) }, format_args!("unmount {}", path.display())).map(drop)
+}
+
 /// A file system being configured, not yet mounted.
 pub struct FileSystem {
     fd: OwnedFd,

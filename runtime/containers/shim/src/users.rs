@@ -114,8 +114,8 @@ impl UserNamespace {
         let tree = sys::open_tree(libc::AT_FDCWD, &path.to_string_lossy(), false)?;
         let failed = |failure: StartFailure| {
             StartFailure::setup_error(format!(
-                "{}: cannot create an ID-mapped mount for the user namespace ({}); this needs Linux \
-                 5.19 and for example ext4, xfs or btrfs",
+                "{}: cannot create an ID-mapped mount for the user namespace ({}); this needs \
+                 for example ext4 or XFS",
                 path.display(),
                 failure.message
             ))

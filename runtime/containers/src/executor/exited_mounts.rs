@@ -3,7 +3,7 @@
 use nix::mount::MsFlags;
 use nix::sched::{CloneFlags, unshare};
 use oci_spec::runtime::Spec;
-use rswarm_shim::protocol::{CONFIG_FILE, LAUNCH_FILE, LaunchOptions};
+use rswarm_shim::protocol::{CONFIG_FILE, LAUNCH_FILE, LaunchOptions, OWNERS_DIR};
 use rustix::fs::{Mode, OFlags, ResolveFlags, openat2};
 use rustix::io::Errno;
 use rustix::mount::{MoveMountFlags, OpenTreeFlags, move_mount, open_tree};
@@ -57,7 +57,8 @@ pub(super) fn is_mounted_read_only(directory: &Path, source: &Path) -> bool {
 pub(super) fn open_root_with_mounts(directory: &Path) -> io::Result<OwnedFd> {
     let LaunchOptions { upper, lower, subpaths, .. } =
         serde_json::from_slice(&fs::read(directory.join(LAUNCH_FILE))?)?;
-    let root = layer_tree::open(&[vec![upper], lower].concat(), &directory.join("shown"))?;
+    let options: &[_] = if directory.join(OWNERS_DIR).exists() { &[("metacopy", "on")] } else { &[] };
+    let root = layer_tree::open_with_options(&[vec![upper], lower].concat(), &directory.join("shown"), options)?;
     let bound = read_bind_mounts(directory)?;
     if bound.is_empty() {
         return Ok(root);

@@ -81,11 +81,10 @@ impl Executor {
             }
             State::Created | State::Exited(_) if to_write => Err(Error::NotRunning(id.into())),
             State::Created | State::Exited(_) => {
-                // No ID mapping is needed here: files on disk have the container's UIDs and GIDs, not the mapped host
-                // IDs.
                 let directory = entry.directory.clone();
                 let open = move || exited_mounts::open_root_with_mounts(&directory);
-                crate::host_path::run(id, open).await.flatten().map(Root::from).map_err(context)
+                let root = crate::host_path::run(id, open).await.flatten().map_err(context)?;
+                Ok(Root::from(root).with_stored_ids(entry.meta.users))
             }
         }
     }

@@ -18,6 +18,7 @@ pub const CLAIMS: &[Claim] = claims![
     the_default_profile_applies_in_a_user_namespace,
     files_are_copied_with_container_uids,
     two_containers_never_share_a_range_of_user_ids,
+    layers_that_cannot_be_id_mapped_get_the_same_owners,
 ];
 
 /// Whether this machine cannot map user ids; if so, the reason is printed.
@@ -292,4 +293,80 @@ fn two_containers_never_share_a_range_of_user_ids(bench: &mut Bench) {
     assert_eq!(first(bench, &id), firsts[0]);
     assert!(matches!(bench.executor.inspect(&id).unwrap().state, State::Running(_)));
     assert!(PathBuf::from(format!("/proc/{}", bench.pid(&id))).exists());
+}
+
+/// A ramfs, which no kernel can ID-map. A layer on it fails as all layers do before Linux 5.19.
+struct Ramfs(PathBuf);
+
+impl Ramfs {
+    fn mount(path: PathBuf) -> Self {
+        fs::create_dir(&path).unwrap();
+        let flags = nix::mount::MsFlags::empty();
+        nix::mount::mount(Some("ramfs"), &path, Some("ramfs"), flags, None::<&str>).unwrap();
+        Self(path)
+    }
+}
+
+impl Drop for Ramfs {
+    fn drop(&mut self) {
+        nix::mount::umount2(&self.0, nix::mount::MntFlags::MNT_DETACH).unwrap();
+    }
+}
+
+fn layers_that_cannot_be_id_mapped_get_the_same_owners(bench: &mut Bench) {
+    /// `cap_net_bind_service=ep`, in the second revision of the format.
+    const CAPABILITIES: [u8; 20] = [1, 0, 0, 2, 0, 4, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
+    if cannot(bench) {
+        return;
+    }
+    let layer = Ramfs::mount(bench.directory.path().join("ramfs"));
+    let tool = bench.image().join("bin/tool");
+    fs::write(&tool, "tool").unwrap();
+    std::os::unix::fs::chown(&tool, Some(33), Some(34)).unwrap();
+    fs::set_permissions(&tool, fs::Permissions::from_mode(0o4755)).unwrap();
+    rustix::fs::setxattr(&tool, "security.capability", &CAPABILITIES, rustix::fs::XattrFlags::empty()).unwrap();
+    fs::hard_link(&tool, bench.image().join("bin/link")).unwrap();
+    let volume = bench.directory.path().join("volume");
+    fs::create_dir(&volume).unwrap();
+    fs::write(volume.join("old"), "of root").unwrap();
+    let mut request = |argv: &[&str]| {
+        let mut request = bench.request(argv);
+        request.options.userns = Userns::Auto;
+        request.hostname = "named".into();
+        request.lower_dirs.push(layer.0.clone());
+        let scratch =
+            Mount::Tmpfs { target: "/scratch".into(), size_bytes: None, mode: 0o755, exec: false, owner: (0, 0) };
+        request.mounts =
+            vec![Mount::Bind { source: volume.clone(), target: "/volume".into(), readonly: false }, scratch];
+        request
+    };
+    let [writer, waiter] = [request(&["owners", "1"]), request(&["hang"])];
+
+    let writer_id = writer.id.clone();
+    let output = bench.succeeds(writer);
+    for line in ["/ 0:0", "/bin/inside 0:0", "/volume/old 0:0 of root", "/etc/hostname 0:0 named", "given 33:34"] {
+        assert!(output.lines().any(|found| found == line), "{line:?} is missing from\n{output}");
+    }
+    let remains = bench.wait(bench.executor.root(&writer_id, false)).unwrap();
+    for path in ["/data/given", "/volume/given-1", "/bin/tool"] {
+        let mut archive = Vec::new();
+        files::pack(&remains, Path::new(path), false, &mut archive).unwrap();
+        let header = tar::Header::from_byte_slice(&archive[..512]);
+        assert_eq!((header.uid().unwrap(), header.gid().unwrap()), (33, 34), "{path}");
+    }
+
+    let id = bench.start(waiter).unwrap();
+    let directory = bench.config.root_dir.join("containers").join(&id);
+    assert!(!directory.join("upper/bin/tool").exists(), "the writable layer has only the container's changes");
+    assert!(fs::metadata(directory.join("owners/upper/bin/inside")).unwrap().blocks() <= 8, "no data is copied");
+    for name in ["tool", "link"] {
+        let path = format!("/proc/{}/root/bin/{name}", bench.pid(&id));
+        let metadata = fs::metadata(&path).unwrap();
+        assert_eq!((metadata.uid() - first(bench, &id), metadata.mode() & 0o7777), (33, 0o4755));
+        assert_eq!(fs::read_to_string(&path).unwrap(), "tool");
+        let mut capabilities = [0; 20];
+        rustix::fs::getxattr(&path, "security.capability", &mut capabilities[..]).unwrap();
+        assert_eq!(capabilities, CAPABILITIES);
+    }
+    assert_eq!(fs::metadata(&tool).unwrap().uid(), 33, "the image is unchanged");
 }
