@@ -17,13 +17,13 @@ use rswarm_control::model::{AccountKind, NodeCondition};
 use rswarm_control::report::problems::Kind;
 use rswarm_control::rules::accounts::parse_api_addr;
 use rswarm_proto::v1 as pb;
+use rswarm_system::accept::next_connection;
 use server_tls::ServerTls;
 use std::net::SocketAddr;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::sync::{Notify, mpsc, watch};
-use tokio::time::sleep;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -139,13 +139,8 @@ fn reconcile_listener(
 async fn accept_clients(listener: Option<&Listener>) {
     let Some(Listener { socket, server, .. }) = listener else { return std::future::pending().await };
     loop {
-        match socket.accept().await {
-            Ok((stream, peer)) => drop(background::spawn(server.clone().serve_client(stream, peer))),
-            Err(error) => {
-                tracing::warn!(%error, "cannot accept a connection on api-addr");
-                sleep(POLL_INTERVAL).await;
-            }
-        }
+        let (stream, peer) = next_connection("api-addr", || socket.accept()).await;
+        drop(background::spawn(server.clone().serve_client(stream, peer)));
     }
 }
 

@@ -12,7 +12,6 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use rswarm_proto::headers::CLIENT_ADDRESS;
 use std::convert::Infallible;
-use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,8 +23,6 @@ use tokio::task::JoinSet;
 const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 /// The maximum size of the request headers, which may include filters and registry credentials.
 const HEADER_BYTES_MAX: usize = 128 << 10;
-/// The delay after `accept` fails, for example because there are too many open files.
-const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// All connections to one listener. They are closed on drop.
 pub(crate) struct Connections {
@@ -94,12 +91,6 @@ async fn serve(stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static, ori
     if let Err(error) = served.await {
         tracing::debug!(%error, "Docker API connection failed");
     }
-}
-
-/// Backs off after `accept` fails.
-pub(crate) async fn back_off_after_accept_error(error: &io::Error) {
-    tracing::warn!(%error, "cannot accept a Docker API connection");
-    tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
 }
 
 async fn handle_request(

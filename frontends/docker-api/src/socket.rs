@@ -1,9 +1,10 @@
 //! The Unix sockets for clients on the host and in its containers.
 
 use crate::Api;
-use crate::connections::{Connections, back_off_after_accept_error};
+use crate::connections::Connections;
 use anyhow::{Context, Result, bail};
 use futures_util::future::BoxFuture;
+use rswarm_system::accept::next_connection;
 use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
@@ -66,10 +67,8 @@ async fn accept_all(listener: UnixListener, api: Api) -> Result<()> {
     let mut connections = Connections::new(api);
     loop {
         let permit = connections.acquire_permit().await?;
-        match listener.accept().await {
-            Ok((stream, _)) => connections.serve_connection(permit, None, std::future::ready(Some(stream))),
-            Err(error) => back_off_after_accept_error(&error).await,
-        }
+        let (stream, _) = next_connection("the Docker API socket", || listener.accept()).await;
+        connections.serve_connection(permit, None, std::future::ready(Some(stream)));
     }
 }
 

@@ -2,9 +2,10 @@
 //! certificate has full access.
 
 use crate::Api;
-use crate::connections::{Connections, back_off_after_accept_error};
+use crate::connections::Connections;
 use anyhow::{Context, Result};
 use futures_util::future::LocalBoxFuture;
+use rswarm_system::accept::next_connection;
 use rustls::crypto::ring;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -127,13 +128,9 @@ impl TlsPort {
         let mut connections = Connections::new(api);
         loop {
             let permit = connections.acquire_permit().await?;
-            match listener.accept().await {
-                Ok((stream, addr)) => {
-                    let acceptor = TlsAcceptor::from(self.current_config().await);
-                    connections.serve_connection(permit, Some(addr.ip()), handshake(acceptor, stream, addr));
-                }
-                Err(error) => back_off_after_accept_error(&error).await,
-            }
+            let (stream, addr) = next_connection("the Docker API port", || listener.accept()).await;
+            let acceptor = TlsAcceptor::from(self.current_config().await);
+            connections.serve_connection(permit, Some(addr.ip()), handshake(acceptor, stream, addr));
         }
     }
 

@@ -14,6 +14,7 @@ use hyper_util::service::TowerToHyperService;
 use rswarm_client::Error;
 use rswarm_formats::docker::value::Value;
 use rswarm_proto::v1::status_response::State as Membership;
+use rswarm_system::accept::next_connection;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -44,19 +45,12 @@ async fn accept(addr: SocketAddr, daemon: PathBuf) {
     loop {
         while connections.try_join_next().is_some() {}
         let Ok(slot) = slots.clone().acquire_owned().await else { return };
-        match listener.accept().await {
-            Ok((stream, client)) => {
-                let metrics = metrics.clone();
-                connections.spawn(async move {
-                    let _slot = slot;
-                    serve(metrics, stream, client.ip().to_canonical(), addr.port()).await;
-                });
-            }
-            Err(error) => {
-                tracing::warn!(%error, "cannot accept a metrics connection");
-                sleep(RETRY_DELAY).await;
-            }
-        }
+        let (stream, client) = next_connection("the metrics port", || listener.accept()).await;
+        let metrics = metrics.clone();
+        connections.spawn(async move {
+            let _slot = slot;
+            serve(metrics, stream, client.ip().to_canonical(), addr.port()).await;
+        });
     }
 }
 

@@ -7,6 +7,7 @@ use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use rswarm_client::Connection;
+use rswarm_system::accept::next_connection;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpListener;
@@ -16,8 +17,6 @@ use tokio::task::JoinSet;
 const CONNECTIONS_MAX: usize = 256;
 /// The time limit for receiving the request headers.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
-/// The delay after `accept` fails, for example because there are too many open files.
-const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Serves browsers until the future is dropped.
 pub(super) async fn serve(listener: TcpListener, access: Access, connection: Connection) {
@@ -29,18 +28,10 @@ pub(super) async fn serve(listener: TcpListener, access: Access, connection: Con
         if connections.len() >= CONNECTIONS_MAX {
             connections.join_next().await;
         }
-        match listener.accept().await {
-            Ok((stream, peer)) => {
-                // Disable Nagle's algorithm, so that small writes such as log lines and shell frames are sent
-                // immediately.
-                let _ = stream.set_nodelay(true);
-                connections.spawn(serve_connection(router.clone().layer(Extension(peer)), stream));
-            }
-            Err(error) => {
-                tracing::debug!(%error, "cannot accept a browser connection");
-                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
-            }
-        }
+        let (stream, peer) = next_connection("the web UI's port", || listener.accept()).await;
+        // Disable Nagle's algorithm, so that small writes such as log lines and shell frames are sent immediately.
+        let _ = stream.set_nodelay(true);
+        connections.spawn(serve_connection(router.clone().layer(Extension(peer)), stream));
     }
 }
 

@@ -4,6 +4,7 @@
 pub mod lab;
 pub mod progress;
 pub mod tcp;
+pub mod unverified;
 
 use anyhow::{Context as _, Result, anyhow};
 use bytes::Bytes;

@@ -1,6 +1,7 @@
-//! Utilities for files, archives, the clock and seccomp profiles, which the CLI and the daemon share. They need no
+//! Utilities for files, archives, listeners, the clock and seccomp profiles, which the CLI and the daemon share. They need no
 //! container runtime, and the crate also compiles for macOS.
 
+pub mod accept;
 pub mod files;
 pub mod manifest;
 pub mod os_release;

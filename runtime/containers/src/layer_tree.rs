@@ -34,7 +34,12 @@ type Options = [(&'static str, &'static str)];
 type MountMethod = fn(&[&Path], &Path, &Options) -> io::Result<OwnedFd>;
 
 /// Opens the tree with the first method that works.
-fn open_with_methods(layers: &[PathBuf], tmp: &Path, options: &Options, methods: &[MountMethod]) -> io::Result<OwnedFd> {
+fn open_with_methods(
+    layers: &[PathBuf],
+    tmp: &Path,
+    options: &Options,
+    methods: &[MountMethod],
+) -> io::Result<OwnedFd> {
     // Add an empty bottom layer: overlayfs needs at least two layers, and does not honor whiteouts in the lowest.
     let lowest = tmp.join("nothing");
     fs::create_dir_all(&lowest)?;

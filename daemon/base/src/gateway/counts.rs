@@ -5,6 +5,7 @@ use super::{frames, socket_directory};
 use rswarm_control::rules::load::failures::RequestTally;
 use rswarm_gateway::{Gateway, LATENCIES_MS, LoadCounts, RequestCounts};
 use rswarm_proto::v1 as pb;
+use rswarm_system::accept::next_connection;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
@@ -15,7 +16,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::{UnixListener, UnixStream};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 /// The name of the socket that serves the request counts, in the gateway's socket directory.
 pub(super) const SOCKET: &str = "counts.sock";
@@ -40,17 +41,10 @@ pub(super) async fn serve<T: Serialize>(
     counts: fn(&Gateway) -> T,
 ) {
     loop {
-        match listener.accept().await {
-            Ok((mut stream, _)) => {
-                let sent = timeout(QUERY_TIMEOUT, frames::send(&mut stream, &counts(&gateway))).await;
-                if !matches!(sent, Ok(Ok(()))) {
-                    tracing::debug!("cannot send request counts to a client");
-                }
-            }
-            Err(error) => {
-                tracing::warn!(%error, "cannot accept a connection on the request counts socket");
-                sleep(QUERY_TIMEOUT).await;
-            }
+        let (mut stream, _) = next_connection("the request counts socket", || listener.accept()).await;
+        let sent = timeout(QUERY_TIMEOUT, frames::send(&mut stream, &counts(&gateway))).await;
+        if !matches!(sent, Ok(Ok(()))) {
+            tracing::debug!("cannot send request counts to a client");
         }
     }
 }

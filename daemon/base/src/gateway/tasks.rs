@@ -12,6 +12,7 @@ use rswarm_gateway::{
 use rswarm_netoverlay::Overlay;
 use rswarm_netoverlay::ingress::{TaskConnectError, TaskConnection};
 use rswarm_netoverlay::table::NetworkId;
+use rswarm_system::accept::next_connection;
 use std::net::{SocketAddrV4, TcpStream};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::fs::{PermissionsExt as _, chown};
@@ -31,13 +32,13 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Serves a gateway's connections until the future is dropped, which closes them all.
 ///
 /// # Errors
-/// If binding the socket or accepting a connection fails.
+/// If binding the socket fails.
 pub async fn serve(directory: &Path, overlay: &Overlay, leader: &Arc<LeaderLink>) -> Result<()> {
     let listener =
         listen(&directory.join(TASKS_SOCKET)).context("cannot listen on the gateway's task socket")?;
     let mut open = JoinSet::new();
     loop {
-        let (stream, _) = listener.accept().await?;
+        let (stream, _) = next_connection("the gateway's task socket", || listener.accept()).await;
         let overlay = overlay.clone();
         let leader = leader.clone();
         open.spawn(async move {

@@ -4,6 +4,7 @@ use super::connection::{IdentifiedConnection, Incoming, Peer};
 use crate::identity::ca;
 use crate::sockets;
 use anyhow::{Context, Result};
+use rswarm_system::accept::next_connection;
 use rustls::ServerConfig;
 use rustls::pki_types::CertificateDer;
 use std::net::SocketAddr;
@@ -48,19 +49,12 @@ pub fn accept_tls(
     let slots = Arc::new(tokio::sync::Semaphore::new(HANDSHAKES_MAX));
     crate::background::spawn(async move {
         loop {
-            let accepted = tokio::select! {
+            let (stream, addr) = tokio::select! {
                 () = stop.cancelled() => return,
-                accepted = listener.accept() => accepted,
+                accepted = next_connection("the cluster port", || listener.accept()) => accepted,
             };
-            let (stream, addr) = match accepted {
-                // Canonicalize the address, because a dual-stack socket reports IPv4 clients as `::ffff:A.B.C.D`.
-                Ok((stream, addr)) => (stream, SocketAddr::new(addr.ip().to_canonical(), addr.port())),
-                Err(error) => {
-                    tracing::warn!(%error, "cannot accept a connection");
-                    tokio::time::sleep(Duration::from_millis(50)).await;
-                    continue;
-                }
-            };
+            // Canonicalize the address, because a dual-stack socket reports IPv4 clients as `::ffff:A.B.C.D`.
+            let addr = SocketAddr::new(addr.ip().to_canonical(), addr.port());
             let Ok(slot) = slots.clone().acquire_owned().await else { return };
             let acceptor = acceptor.clone();
             let sender = sender.clone();

@@ -4,12 +4,12 @@ use super::connection::{Connector, Peer};
 use crate::{background, unix_accounts};
 use anyhow::{Context, Result};
 use rswarm_control::model::{ALL_NAMESPACES, Grant, Identity, IdentityKind};
+use rswarm_system::accept::next_connection;
 use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::net::{UnixListener, UnixSocket};
 use tokio::sync::OnceCell;
 use tokio_util::sync::CancellationToken;
@@ -70,14 +70,7 @@ async fn accept_clients(listener: UnixListener, grant: Grant, connector: Connect
     let identity = |user: &str| socket_identity(user, &grant, &connector);
     let mut names: BTreeMap<u32, Arc<OnceCell<String>>> = BTreeMap::new();
     loop {
-        let stream = match listener.accept().await {
-            Ok((stream, _)) => stream,
-            Err(error) => {
-                tracing::warn!(%error, "cannot accept on the unix socket");
-                tokio::time::sleep(Duration::from_millis(50)).await;
-                continue;
-            }
-        };
+        let (stream, _) = next_connection("the Unix socket", || listener.accept()).await;
         let peer = match stream.peer_cred() {
             Ok(client) if client.pid() == i32::try_from(std::process::id()).ok() => {
                 Peer::OwnProcess(identity(""))

@@ -28,7 +28,10 @@ pub fn mount(bundle: &Bundle, mount_point: &Path) -> Result<()> {
         return sys::move_mount(&tree, &sys::open(mount_point, libc::O_PATH | libc::O_DIRECTORY)?);
     }
     let options = layer_options(bundle);
-    mount_layers(&Layers { lower: &launch.lower, upper: &launch.upper, work: &launch.work, options }, mount_point)
+    mount_layers(
+        &Layers { lower: &launch.lower, upper: &launch.upper, work: &launch.work, options },
+        mount_point,
+    )
 }
 
 /// The overlayfs options that keep the writable layer from referring to lower layers. Empty unless

@@ -11,7 +11,6 @@ use std::path::Path;
 use rswarm_shim::protocol::{PREOWNED_MOUNT_OPTION, ROOT_DIR};
 
 use crate::bundle::{Bundle, DeviceNode, Mount};
-use crate::{overlay, owners};
 use crate::paths::{create_path, open_if_exists};
 use crate::subpath::clone_source;
 use crate::sys::{
@@ -19,6 +18,7 @@ use crate::sys::{
     RESOLVE_NO_SYMLINKS, Result, StartFailure, c_path, c_string, check, error_message, mount_legacy,
 };
 use crate::users::UserNamespace;
+use crate::{overlay, owners};
 
 /// Builds the rootfs, pivots into it, and detaches the old root.
 pub fn build(bundle: &Bundle, users: Option<&UserNamespace>) -> Result<()> {
@@ -189,8 +189,8 @@ fn create_detached_mount(
                 }
             };
             let is_owned = mount.options.iter().any(|option| option == PREOWNED_MOUNT_OPTION);
-            let is_mapped =
-                source.starts_with(&bundle.directory) && mapping.is_some_and(|mapping| mapping.is_bundle_mapped);
+            let is_mapped = source.starts_with(&bundle.directory)
+                && mapping.is_some_and(|mapping| mapping.is_bundle_mapped);
             if let Some(users) = users.filter(|_| !is_owned && !is_mapped) {
                 users.idmap_mount(&tree, recursive).map_err(|failure| {
                     StartFailure::setup_error(format!(

@@ -288,7 +288,11 @@ pub fn mount_legacy(
 pub fn detach(path: &Path) -> Result<()> {
     let name = c_path(path)?;
     // SAFETY: `name` is a C string that outlives the call.
-    check(unsafe { libc::umount2(name.as_ptr(), libc::MNT_DETACH) }, format_args!("unmount {}", path.display())).map(drop)
+    check(
+        unsafe { libc::umount2(name.as_ptr(), libc::MNT_DETACH) },
+        format_args!("unmount {}", path.display()),
+    )
+    .map(drop)
 }
 
 /// A file system being configured, not yet mounted.

@@ -58,7 +58,8 @@ pub(super) fn open_root_with_mounts(directory: &Path) -> io::Result<OwnedFd> {
     let LaunchOptions { upper, lower, subpaths, .. } =
         serde_json::from_slice(&fs::read(directory.join(LAUNCH_FILE))?)?;
     let options: &[_] = if directory.join(OWNERS_DIR).exists() { &[("metacopy", "on")] } else { &[] };
-    let root = layer_tree::open_with_options(&[vec![upper], lower].concat(), &directory.join("shown"), options)?;
+    let root =
+        layer_tree::open_with_options(&[vec![upper], lower].concat(), &directory.join("shown"), options)?;
     let bound = read_bind_mounts(directory)?;
     if bound.is_empty() {
         return Ok(root);

@@ -324,7 +324,8 @@ fn layers_that_cannot_be_id_mapped_get_the_same_owners(bench: &mut Bench) {
     fs::write(&tool, "tool").unwrap();
     std::os::unix::fs::chown(&tool, Some(33), Some(34)).unwrap();
     fs::set_permissions(&tool, fs::Permissions::from_mode(0o4755)).unwrap();
-    rustix::fs::setxattr(&tool, "security.capability", &CAPABILITIES, rustix::fs::XattrFlags::empty()).unwrap();
+    rustix::fs::setxattr(&tool, "security.capability", &CAPABILITIES, rustix::fs::XattrFlags::empty())
+        .unwrap();
     fs::hard_link(&tool, bench.image().join("bin/link")).unwrap();
     let volume = bench.directory.path().join("volume");
     fs::create_dir(&volume).unwrap();
@@ -334,8 +335,13 @@ fn layers_that_cannot_be_id_mapped_get_the_same_owners(bench: &mut Bench) {
         request.options.userns = Userns::Auto;
         request.hostname = "named".into();
         request.lower_dirs.push(layer.0.clone());
-        let scratch =
-            Mount::Tmpfs { target: "/scratch".into(), size_bytes: None, mode: 0o755, exec: false, owner: (0, 0) };
+        let scratch = Mount::Tmpfs {
+            target: "/scratch".into(),
+            size_bytes: None,
+            mode: 0o755,
+            exec: false,
+            owner: (0, 0),
+        };
         request.mounts =
             vec![Mount::Bind { source: volume.clone(), target: "/volume".into(), readonly: false }, scratch];
         request
@@ -344,7 +350,9 @@ fn layers_that_cannot_be_id_mapped_get_the_same_owners(bench: &mut Bench) {
 
     let writer_id = writer.id.clone();
     let output = bench.succeeds(writer);
-    for line in ["/ 0:0", "/bin/inside 0:0", "/volume/old 0:0 of root", "/etc/hostname 0:0 named", "given 33:34"] {
+    for line in
+        ["/ 0:0", "/bin/inside 0:0", "/volume/old 0:0 of root", "/etc/hostname 0:0 named", "given 33:34"]
+    {
         assert!(output.lines().any(|found| found == line), "{line:?} is missing from\n{output}");
     }
     let remains = bench.wait(bench.executor.root(&writer_id, false)).unwrap();
@@ -357,8 +365,14 @@ fn layers_that_cannot_be_id_mapped_get_the_same_owners(bench: &mut Bench) {
 
     let id = bench.start(waiter).unwrap();
     let directory = bench.config.root_dir.join("containers").join(&id);
-    assert!(!directory.join("upper/bin/tool").exists(), "the writable layer has only the container's changes");
-    assert!(fs::metadata(directory.join("owners/upper/bin/inside")).unwrap().blocks() <= 8, "no data is copied");
+    assert!(
+        !directory.join("upper/bin/tool").exists(),
+        "the writable layer has only the container's changes"
+    );
+    assert!(
+        fs::metadata(directory.join("owners/upper/bin/inside")).unwrap().blocks() <= 8,
+        "no data is copied"
+    );
     for name in ["tool", "link"] {
         let path = format!("/proc/{}/root/bin/{name}", bench.pid(&id));
         let metadata = fs::metadata(&path).unwrap();
