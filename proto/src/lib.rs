@@ -23,6 +23,9 @@ pub use convert::{Invalid, Problem};
 pub mod v1 {
     tonic::include_proto!("rswarm.v1");
 
+    // The schema keeps the released name.
+    pub use self::{Rehearsal as DryRunResult, rehearsal as dry_run_result};
+
     /// The messages that managers write to disk.
     pub mod store {
         tonic::include_proto!("rswarm.v1.store");

@@ -24,7 +24,7 @@ impl Control {
         &self,
         origin_node: &str,
         request: pb::PlannedRequest,
-    ) -> Result<pb::Rehearsal, Status> {
+    ) -> Result<pb::DryRunResult, Status> {
         let mut message = wire::planned_message(request)?;
         let view = self.read_linearizable().await?;
         let prepared =
@@ -39,7 +39,7 @@ impl Control {
         let found = DRY_RUNS.run(move || dry_run::request_warnings(&state, &request, now)).await;
         let mut warnings = prepared.resolved.warnings;
         warnings.extend(found.map_err(|error| Status::internal(format!("the dry run failed: {error}")))?);
-        Ok(pb::Rehearsal { warnings, ..response })
+        Ok(pb::DryRunResult { warnings, ..response })
     }
 
     pub(super) async fn execute_plan(
@@ -120,8 +120,8 @@ impl Control {
 }
 
 /// The response to a dry run, with a plan that the client can save.
-pub(super) fn dry_run_response(state: &View, message: What, outcome: &DryRunOutcome) -> pb::Rehearsal {
-    let response = pb::Rehearsal::from(outcome);
+pub(super) fn dry_run_response(state: &View, message: What, outcome: &DryRunOutcome) -> pb::DryRunResult {
+    let response = pb::DryRunResult::from(outcome);
     let index = state.applied_index();
     let plan = pb::Plan {
         format: PLAN_FORMAT,
@@ -131,7 +131,7 @@ pub(super) fn dry_run_response(state: &View, message: What, outcome: &DryRunOutc
         request: Some(pb::PlannedRequest { what: Some(message) }),
         outcome: Some(response.clone()),
     };
-    pb::Rehearsal { index, plan: plan.encode_to_vec().into(), ..response }
+    pb::DryRunResult { index, plan: plan.encode_to_vec().into(), ..response }
 }
 
 fn cluster_id(state: &State) -> String {

@@ -10,7 +10,7 @@ use crate::{Client, Command, Context, Failure, pb};
 use anyhow::Result;
 use clap::{FromArgMatches as _, Subcommand as _};
 use rswarm_client::Connection;
-use rswarm_proto::v1::rehearsal::Fate;
+use rswarm_proto::v1::dry_run_result::Fate;
 use std::collections::BTreeSet;
 use std::io::Write;
 use std::time::{Duration, Instant};
@@ -30,7 +30,7 @@ pub enum Job {
     /// Waits until the tasks of a removed service have stopped.
     Removal(pb::RemoveServiceResponse),
     /// Waits until the tasks of the node with this ID have moved as planned.
-    Drain(String, Vec<pb::rehearsal::Place>),
+    Drain(String, Vec<pb::dry_run_result::Place>),
 }
 
 impl Job {
@@ -72,7 +72,7 @@ async fn wait_for_drain(
     cx: &mut Context,
     client: &mut Client,
     node: &str,
-    places: &[pb::rehearsal::Place],
+    places: &[pb::dry_run_result::Place],
 ) -> Result<()> {
     let started_at = Instant::now();
     let mut progress = cx.new_progress();

@@ -70,7 +70,7 @@ pub(crate) async fn delete(call: &mut Call, objects: Vec<Removal>) -> Result<()>
         ..Default::default()
     };
     match &submit(call, request).await?[..] {
-        [only] if only.change == "absent" && !call.target.name.is_empty() => {
+        [only] if only.was_absent() && !call.target.name.is_empty() => {
             Err(ApiError::not_found(&call.target.plural, &call.target.name))
         }
         _ => Ok(()),

@@ -11,15 +11,15 @@ use rswarm_control::report::explain::{Explanation, HistoryEntry, PlacementRank, 
 use rswarm_control::report::headroom::{Headroom, NodeLoss, Shortfall};
 use std::time::Duration;
 
-choices! { SlotChange = pb::rehearsal::Fate { Stays, Starts, Replaced, Stops, Updated } }
-choices! { ChangeAction = pb::rehearsal::Action { Add, Change, Remove } }
+choices! { SlotChange = pb::dry_run_result::Fate { Stays, Starts, Replaced, Stops, Updated } }
+choices! { ChangeAction = pb::dry_run_result::Action { Add, Change, Remove } }
 
 messages! {
-    Difference = pb::rehearsal::Difference { of, path, before, after }
-    ObjectChange = pb::rehearsal::ObjectChange { object, action, values }
-    ValueChange = pb::rehearsal::ValueChange { key, action, before, after }
-    SlotPlacement = pb::rehearsal::Place { name, node_before [before], node_after [after], change [fate], pending_reason [note] }
-    PeakReservation = pb::rehearsal::Peak { node, before, peak [most], after, capacity }
+    Difference = pb::dry_run_result::Difference { of, path, before, after }
+    ObjectChange = pb::dry_run_result::ObjectChange { object, action, values }
+    ValueChange = pb::dry_run_result::ValueChange { key, action, before, after }
+    SlotPlacement = pb::dry_run_result::Place { name, node_before [before], node_after [after], change [fate], pending_reason [note] }
+    PeakReservation = pb::dry_run_result::Peak { node, before, peak [most], after, capacity }
 }
 
 pair!((String, String) = pb::event::Attribute { name, value });
@@ -176,7 +176,7 @@ impl From<&Headroom> for pb::Spare {
     }
 }
 
-impl From<&DryRunOutcome> for pb::Rehearsal {
+impl From<&DryRunOutcome> for pb::DryRunResult {
     fn from(outcome: &DryRunOutcome) -> Self {
         let DryRunOutcome {
             differences,
@@ -200,10 +200,10 @@ impl From<&DryRunOutcome> for pb::Rehearsal {
     }
 }
 
-impl TryFrom<pb::Rehearsal> for DryRunOutcome {
+impl TryFrom<pb::DryRunResult> for DryRunOutcome {
     type Error = Invalid;
 
-    fn try_from(wire: pb::Rehearsal) -> Result<Self, Invalid> {
+    fn try_from(wire: pb::DryRunResult) -> Result<Self, Invalid> {
         Ok(Self {
             differences: field("differences", wire.differences)?,
             changes: field("changes", wire.changes)?,

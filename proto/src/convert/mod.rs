@@ -15,6 +15,7 @@ mod load;
 mod message;
 mod network;
 mod node;
+mod outcome;
 mod placement;
 mod profile;
 mod service;

@@ -33,8 +33,10 @@ use crate::lab::{
     record::Record,
 };
 
-/// `lab-door BASE NAME`: forwards connections from its standard input, a listening socket, into the lab.
-pub(in crate::lab) const FORWARDER_COMMAND: &str = "lab-door";
+/// `lab-port-forwarder BASE NAME`: forwards connections from its standard input, a listening socket, into the lab.
+pub(in crate::lab) const FORWARDER_COMMAND: &str = "lab-port-forwarder";
+/// The same command in a lab that 0.2.0 has started.
+const RELEASED_FORWARDER_COMMAND: &str = "lab-door";
 
 /// The maximum number of concurrent connections; further ones wait.
 const CONNECTIONS_MAX: usize = 256;
@@ -78,8 +80,11 @@ pub(super) fn close(base: &Path, name: &str) -> Result<()> {
 }
 
 fn find(base: &Path, name: &str) -> Option<Process> {
-    find_by_arguments(&[FORWARDER_COMMAND.as_bytes(), base.as_os_str().as_bytes(), name.as_bytes()])
+    [FORWARDER_COMMAND, RELEASED_FORWARDER_COMMAND]
         .into_iter()
+        .flat_map(|command| {
+            find_by_arguments(&[command.as_bytes(), base.as_os_str().as_bytes(), name.as_bytes()])
+        })
         .next()
 }
 

@@ -46,7 +46,7 @@ impl Control {
         sync: &GitSync,
         commit: &str,
         source: &StackSource,
-    ) -> Result<pb::Rehearsal, Blocker> {
+    ) -> Result<pb::DryRunResult, Blocker> {
         let steps = self.deployment_steps(sync, commit, source).await?;
         let state = self.unrestricted_state().map_err(blocker)?;
         let now = clock::cluster_time_after(state.cluster_time());
@@ -57,7 +57,7 @@ impl Control {
         let prepared =
             self.prepare_resolved(Purpose::DryRun, Request::Batch(steps)).await.map_err(blocker)?;
         let outcome = self.simulate(&prepared).await.map_err(blocker)?;
-        Ok(pb::Rehearsal { warnings: warnings.collect(), ..pb::Rehearsal::from(&outcome) })
+        Ok(pb::DryRunResult { warnings: warnings.collect(), ..pb::DryRunResult::from(&outcome) })
     }
 
     async fn deployment_steps(

@@ -147,7 +147,7 @@ impl Control {
         sync: &GitSync,
         commit: &str,
         source: &StackSource,
-    ) -> Result<pb::Rehearsal, Blocker> {
+    ) -> Result<pb::DryRunResult, Blocker> {
         if let Some(blocker) = &source.blocker {
             return Err(blocker.clone());
         }
@@ -160,20 +160,20 @@ impl Control {
         self.plan_request(What::ApplySet(set)).await
     }
 
-    async fn plan_request(&self, request: What) -> Result<pb::Rehearsal, Blocker> {
+    async fn plan_request(&self, request: What) -> Result<pb::DryRunResult, Blocker> {
         self.plan(&(self.local_node_id)(), pb::PlannedRequest { what: Some(request) }).await.map_err(blocker)
     }
 }
 
 fn to_planned_stack(
-    planned: Result<pb::Rehearsal, Blocker>,
+    planned: Result<pb::DryRunResult, Blocker>,
     mut warnings: Vec<String>,
 ) -> pb::sync_plan::Stack {
     let mut stack = pb::sync_plan::Stack::default();
     match planned {
         Ok(mut dry_run) => {
             warnings.append(&mut dry_run.warnings);
-            stack.dry_run = Some(pb::Rehearsal { warnings, plan: Default::default(), ..dry_run });
+            stack.dry_run = Some(pb::DryRunResult { warnings, plan: Default::default(), ..dry_run });
         }
         Err(Blocker::Invalid(why)) => stack.error = why,
         Err(Blocker::MissingImage(why) | Blocker::Unavailable(why)) => {

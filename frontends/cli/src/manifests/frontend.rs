@@ -6,7 +6,7 @@ use crate::service::wait::WaitOptions;
 use crate::{Client, Context, pb};
 use anyhow::Result;
 use futures_util::future::LocalBoxFuture;
-use rswarm_control::model::{ALL_NAMESPACES, DEFAULT_NAMESPACE};
+use rswarm_control::model::{ALL_NAMESPACES, DEFAULT_NAMESPACE, Done};
 use rswarm_deploy::manifests::{Frontend, Step};
 use rswarm_deploy::{Level, Reporter, Warning};
 use std::collections::BTreeSet;
@@ -35,7 +35,7 @@ impl<'a> TerminalFrontend<'a> {
         for outcome in &response.outcomes {
             let pb::KubernetesKey { namespace, kind, name } = outcome.key.clone().unwrap_or_default();
             let is_new = self.printed.insert(format!("{namespace}/{kind}/{name}"));
-            let changed = outcome.change != "unchanged";
+            let changed = outcome.done() != Some(Done::Unchanged);
             if changed || (is_new && !self.wait.is_quiet()) {
                 let is_implied = ["", DEFAULT_NAMESPACE, &self.namespace].contains(&&*namespace);
                 let location = if is_implied { String::new() } else { format!(" in {namespace}") };

@@ -1,6 +1,6 @@
 //! A line diff of two versions of a config, for plans.
 
-use rswarm_proto::v1::rehearsal::Action;
+use rswarm_proto::v1::dry_run_result::Action;
 use similar::{Algorithm, ChangeTag, capture_diff_slices_deadline, group_diff_ops};
 use std::time::{Duration, Instant};
 

@@ -8,8 +8,8 @@ use anyhow::{Context as _, Result};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use rswarm_deploy::Purpose;
+use rswarm_proto::v1::dry_run_result::{Action, Fate, Peak, Place, ValueChange};
 use rswarm_proto::v1::planned_request::What;
-use rswarm_proto::v1::rehearsal::{Action, Fate, Peak, Place, ValueChange};
 use serde_json::{Value, json};
 use std::fmt::Write as _;
 use std::io::Write as _;
@@ -64,7 +64,7 @@ impl DryRun {
         &self,
         cx: &mut Context,
         client: &mut Client,
-        plan: pb::Rehearsal,
+        plan: pb::DryRunResult,
     ) -> Result<()> {
         print_dry_run(cx, &plan, &volume_move_lines(client, &plan).await)?;
         if let Some(path) = &self.plan_out {
@@ -82,7 +82,7 @@ impl DryRun {
 }
 
 /// Prints the result of a dry run. `volumes` has one line for each volume that would move.
-pub fn print_dry_run(cx: &mut Context, plan: &pb::Rehearsal, volumes: &[String]) -> Result<()> {
+pub fn print_dry_run(cx: &mut Context, plan: &pb::DryRunResult, volumes: &[String]) -> Result<()> {
     cx.print_warnings(&plan.warnings)?;
     print_diff(cx, diff(plan))?;
     Ok(write!(cx.out, "{}", render(plan, volumes)?)?)
@@ -103,7 +103,7 @@ pub fn print_diff(cx: &mut Context, lines: Vec<(Action, String)>) -> Result<()> 
 }
 
 /// One line for each volume that would move to another node with its task. Empty if the cluster cannot list volumes.
-pub async fn volume_move_lines(client: &mut Client, plan: &pb::Rehearsal) -> Vec<String> {
+pub async fn volume_move_lines(client: &mut Client, plan: &pb::DryRunResult) -> Vec<String> {
     let moved = |placement: &&Place| {
         placement.fate() == Fate::Replaced
             && placement.before != placement.after
@@ -153,7 +153,7 @@ pub async fn volume_move_lines(client: &mut Client, plan: &pb::Rehearsal) -> Vec
 }
 
 /// The changes as the lines of a diff, by object.
-pub fn diff(plan: &pb::Rehearsal) -> Vec<(Action, String)> {
+pub fn diff(plan: &pb::DryRunResult) -> Vec<(Action, String)> {
     // An older leader sends no `changes`, only the raw `differences` between model fields.
     if plan.changes.is_empty() {
         return plan
@@ -186,7 +186,7 @@ pub fn diff(plan: &pb::Rehearsal) -> Vec<(Action, String)> {
     lines.collect()
 }
 
-fn render(plan: &pb::Rehearsal, volumes: &[String]) -> Result<String> {
+fn render(plan: &pb::DryRunResult, volumes: &[String]) -> Result<String> {
     let mut text = String::new();
     if plan.differences.is_empty() {
         text += "No changes to the desired state.\n";
@@ -227,7 +227,7 @@ fn render(plan: &pb::Rehearsal, volumes: &[String]) -> Result<String> {
 }
 
 /// A line for each task that changes; empty if none does.
-pub fn format_task_changes(plan: &pb::Rehearsal) -> Result<String> {
+pub fn format_task_changes(plan: &pb::DryRunResult) -> Result<String> {
     let mut rows = String::new();
     for placement in plan.places.iter().filter(|placement| placement.fate() != Fate::Stays) {
         let Place { name, before, after, note, .. } = placement;
@@ -247,8 +247,8 @@ pub fn format_task_changes(plan: &pb::Rehearsal) -> Result<String> {
     Ok(table::align_columns(&format!("TASK\tBEFORE\tAFTER\tACTION\n{rows}")))
 }
 
-fn format_difference(difference: &pb::rehearsal::Difference) -> String {
-    let pb::rehearsal::Difference { of, path, before, after } = difference;
+fn format_difference(difference: &pb::dry_run_result::Difference) -> String {
+    let pb::dry_run_result::Difference { of, path, before, after } = difference;
     match (before.as_str(), after.as_str()) {
         ("", after) => format!("+ {of}: {path} {after}"),
         (before, "") => format!("- {of}: {path} {before}"),
@@ -270,7 +270,7 @@ fn placement_outcome(placement: &Place) -> &'static str {
 }
 
 /// The contents of a plan file: human-readable and machine-readable descriptions, and the plan itself.
-pub fn file(plan: &pb::Rehearsal) -> Value {
+pub fn file(plan: &pb::DryRunResult) -> Value {
     let places = plan.places.iter().map(
         |placement| json!({ "name": placement.name, "now": placement.before, "then": placement.after, "what": placement_outcome(placement) }),
     );
@@ -318,7 +318,7 @@ pub fn read(path: &Path) -> Result<Vec<u8>> {
 mod tests {
     use super::*;
 
-    fn sample_plan() -> pb::Rehearsal {
+    fn sample_plan() -> pb::DryRunResult {
         let placement = |name: &str, before: &str, after: &str, fate: Fate| Place {
             name: name.into(),
             before: before.into(),
@@ -326,8 +326,8 @@ mod tests {
             fate: fate.into(),
             note: String::new(),
         };
-        pb::Rehearsal {
-            differences: vec![pb::rehearsal::Difference {
+        pb::DryRunResult {
+            differences: vec![pb::dry_run_result::Difference {
                 of: "service web".into(),
                 path: "task.containers[0].image".into(),
                 before: "\"demo:1\"".into(),

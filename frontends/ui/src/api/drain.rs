@@ -1,6 +1,6 @@
 //! Builds warnings about the services that would lose tasks if a node were drained.
 
-use rswarm_proto::v1::rehearsal::{Fate, Place};
+use rswarm_proto::v1::dry_run_result::{Fate, Place};
 use std::collections::BTreeMap;
 
 /// Returns a warning for each service with a task that would stop without being rescheduled, complete outages first.

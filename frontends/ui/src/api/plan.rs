@@ -22,8 +22,8 @@ use rswarm_cli::view_model::Task;
 use rswarm_client::Client;
 use rswarm_control::model::{Content, namespace_of};
 use rswarm_proto::v1 as pb;
+use rswarm_proto::v1::dry_run_result::Action as Change;
 use rswarm_proto::v1::planned_request::What;
-use rswarm_proto::v1::rehearsal::Action as Change;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
@@ -270,7 +270,11 @@ impl Plan {
     }
 
     /// Dry-runs `operation` on the leader, and adds the resulting changes and warnings to this plan.
-    pub(super) async fn simulate(&mut self, client: &mut Client, operation: What) -> Result<pb::Rehearsal> {
+    pub(super) async fn simulate(
+        &mut self,
+        client: &mut Client,
+        operation: What,
+    ) -> Result<pb::DryRunResult> {
         let result =
             client.diagnostics.rehearse(pb::PlannedRequest { what: Some(operation) }).await?.into_inner();
         self.add_diff(plan_diff(&result));

@@ -177,7 +177,7 @@ mod tests {
     #[test]
     fn a_new_commit_makes_a_sync_plan_stale_but_a_new_estimate_does_not() {
         let describe = |commit: &str, took_ms| {
-            let dry_run = Some(pb::Rehearsal { took_ms, ..Default::default() });
+            let dry_run = Some(pb::DryRunResult { took_ms, ..Default::default() });
             let stacks = vec![pb::sync_plan::Stack { dry_run, ..Default::default() }];
             describe_sync(pb::SyncPlan { commit: commit.into(), stacks, ..Default::default() })
         };
@@ -187,9 +187,9 @@ mod tests {
 
     #[test]
     fn a_sync_plan_lists_the_tasks_that_change() {
-        let fate = pb::rehearsal::Fate::Stops.into();
-        let places = vec![pb::rehearsal::Place { name: "web.1".into(), fate, ..Default::default() }];
-        let dry_run = Some(pb::Rehearsal { places, ..Default::default() });
+        let fate = pb::dry_run_result::Fate::Stops.into();
+        let places = vec![pb::dry_run_result::Place { name: "web.1".into(), fate, ..Default::default() }];
+        let dry_run = Some(pb::DryRunResult { places, ..Default::default() });
         let stacks = vec![pb::sync_plan::Stack { dry_run, ..Default::default() }];
         assert!(describe_sync(pb::SyncPlan { stacks, ..Default::default() }).contains("web.1"));
     }

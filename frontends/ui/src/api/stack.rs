@@ -125,7 +125,7 @@ pub(super) async fn plan(api: &Api, request: &Request, plan: &mut Plan) -> Resul
         // file, but may keep its value.
         let gets_new_version = result.changes.iter().any(|change| {
             change.object.strip_prefix("config ").map(local_name) == Some(name.as_str())
-                && change.action() == pb::rehearsal::Action::Change
+                && change.action() == pb::dry_run_result::Action::Change
                 && change.values.iter().any(|it| it.key == "version")
         });
         if gets_new_version {

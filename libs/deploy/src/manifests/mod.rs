@@ -14,6 +14,7 @@ use crate::{Client, Purpose, Reporter, pb};
 use anyhow::{Context as _, Result, ensure};
 use futures_util::future::LocalBoxFuture;
 use pb::write_objects_request::Deletion;
+use rswarm_control::model::Done;
 use rswarm_kubernetes::manifest::Document;
 use rswarm_kubernetes::object::{Object, ObjectKey};
 use writer::ManifestWriter;
@@ -136,6 +137,10 @@ pub async fn delete(
 fn is_upgrade(objects: &[&Object], planned: &pb::WriteObjectsResponse) -> bool {
     let workloads =
         Vec::from_iter(objects.iter().filter(|it| it.pod_template().is_some() && !hooks::is_job(it)));
-    let mut existing = planned.outcomes.iter().filter(|it| it.change != "created").flat_map(|it| &it.key);
+    let mut existing = planned
+        .outcomes
+        .iter()
+        .filter(|outcome| outcome.done() != Some(Done::Created))
+        .flat_map(|outcome| &outcome.key);
     existing.any(|key| workloads.iter().any(|it| it.kind() == key.kind && it.name() == key.name))
 }

@@ -73,7 +73,7 @@ impl<'a> ManifestWriter<'a> {
     /// Sends a request, and passes the response to the frontend. Returns the number of objects that were not found.
     pub async fn write(&mut self, request: pb::WriteObjectsRequest, step: Step) -> Result<usize> {
         let response = self.send(request).await?;
-        let absent = response.outcomes.iter().filter(|outcome| outcome.change == "absent").count();
+        let absent = response.outcomes.iter().filter(|outcome| outcome.was_absent()).count();
         self.frontend.finish_step(&mut self.client, response, step).await?;
         Ok(absent)
     }

@@ -76,7 +76,11 @@ pub(super) fn response(
         let (before, after) = states?;
         let object = write.stack.is_empty().then(|| written_object(before, after, of)).flatten();
         let json = object.map(|it| it.0.to_string()).unwrap_or_default();
-        Some(Outcome { key: key(of.clone()), change: done.map_or("absent", |it| it.word()).into(), json })
+        Some(Outcome {
+            key: key(of.clone()),
+            change: done.map_or(Outcome::ABSENT, |done| done.word()).into(),
+            json,
+        })
     });
     let conflicts = plan.conflicts.iter().cloned().map(|it| Conflict { manager: it.manager, path: it.path });
     pb::WriteObjectsResponse {
@@ -93,7 +97,7 @@ pub(super) fn dry_run_response(
     mut request: pb::WriteObjectsRequest,
     plan: &Plan,
     outcome: &DryRunOutcome,
-) -> pb::Rehearsal {
+) -> pb::DryRunResult {
     let saved = plan.saved_objects.iter().map(|it| pb::KubernetesObject {
         json: it.0.to_string(),
         version: Some(state.manifest(it.namespace(), it.kind(), it.name()).map_or(0, |it| it.version)),
