@@ -14,6 +14,9 @@
 //!      reports go back as Change::Report
 //! ```
 //!
+//! The modules form layers, each of which uses only earlier ones: [`util`], [`model`], [`state`], [`rules`],
+//! [`dispatch`], [`reconcile`], [`admission`], [`leader`] and [`report`]. [`worker`] runs on each node.
+//!
 //! This crate performs no I/O and has no clock, threads or randomness (`clippy.toml` forbids them). So a
 //! whole cluster can run in a simulator from a seed, and a new leader can continue where the old one stopped:
 //! a delay is a [`Timestamp`] in the state and a `wake_at`, never a timer.

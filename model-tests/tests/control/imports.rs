@@ -4,32 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 
-const CRATES: [&str; 24] = [
-    "runtime/backup",
-    "control",
-    "libs/deploy",
-    "raft",
-    "netoverlay",
-    "runtime/containers",
-    "libs/client",
-    "formats/docker",
-    "runtime/git",
-    "frontends/kube-api",
-    "formats/kubernetes",
-    "frontends/cli",
-    "frontends/ui",
-    "frontends/metrics",
-    "libs/system",
-    "frontends/docker-api",
-    "control/routes",
-    "daemon",
-    "daemon/agent",
-    "daemon/base",
-    "daemon/manager",
-    "chaos-tests/bench",
-    "chaos-tests",
-    "model-tests",
-];
+/// Directories of `control/src` that only group modules. The rule holds inside them too.
+const GROUPS: [&str; 6] = ["dispatch", "leader", "reconcile", "report", "rules", "util"];
 
 /// The modules that each module imports.
 type Imports = BTreeMap<String, BTreeSet<String>>;
@@ -37,13 +13,23 @@ type Imports = BTreeMap<String, BTreeSet<String>>;
 #[test]
 fn modules_import_in_one_direction() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the crate is in the workspace");
-    for folder in CRATES {
-        let sources = root.join(folder).join("src");
+    let manifest = fs::read_to_string(root.join("Cargo.toml")).expect("the workspace's manifest");
+    let members = manifest.split(['[', ']']).nth(3).expect("the list of members");
+    let crates: Vec<&str> = members.split('"').skip(1).step_by(2).collect();
+    assert!(crates.contains(&"control"), "{crates:?}");
+    let mut cycles = Vec::new();
+    for folder in crates {
         let mut imports = Imports::new();
-        read(&sources, None, &mut imports);
-        assert!(imports.len() > 1, "{folder} has modules");
-        assert_eq!(circle(&imports), None, "modules of {folder} import each other in a circle");
+        read(&root.join(folder).join("src"), None, "", &mut imports);
+        cycles.extend(circle(&imports).map(|cycle| format!("{folder}: {}", cycle.join(" → "))));
     }
+    for group in GROUPS {
+        let mut imports = Imports::new();
+        read(&root.join("control/src").join(group), None, group, &mut imports);
+        assert!(imports.len() > 1, "{group} has modules");
+        cycles.extend(circle(&imports).map(|cycle| format!("control::{group}: {}", cycle.join(" → "))));
+    }
+    assert!(cycles.is_empty(), "modules import each other:\n{}", cycles.join("\n"));
 }
 
 #[test]
@@ -59,22 +45,30 @@ fn an_import_cycle_is_found_from_any_entry_point() {
     assert_eq!(circle(&imports("a>b b>c c>b")), Some(vec!["b".into(), "c".into(), "b".into()]));
     let source = "use crate::a;\nuse crate::{b::{self, B}, c};\n// crate::d\ncrate::e::f();\n#[cfg(test)]\nuse crate::g;";
     assert_eq!(imported(source), ["a", "b", "c", "e"].map(str::to_owned).into());
+    let source = without_group("use crate::{rules::a, model::B};\ncrate::rules::c::f();", "rules");
+    assert_eq!(imported(&source), ["a", "c", "model"].map(str::to_owned).into());
 }
 
 /// Adds the imports of all files under a directory. `module` is the crate's module to which they belong.
-fn read(folder: &Path, module: Option<&str>, imports: &mut Imports) {
+fn read(folder: &Path, module: Option<&str>, group: &str, imports: &mut Imports) {
     for entry in fs::read_dir(folder).expect("a folder of sources") {
         let path = entry.expect("an entry").path();
         let name = path.file_stem().expect("a name").to_string_lossy().into_owned();
         if path.is_dir() && name != "tests" {
-            read(&path, Some(module.unwrap_or(&name)), imports);
+            read(&path, Some(module.unwrap_or(&name)), group, imports);
         } else if !["lib", "main", "tests", "testing"].contains(&name.as_str()) {
             let of = module.unwrap_or(&name).to_owned();
-            let mut found = imported(&fs::read_to_string(&path).expect("a source"));
+            let source = fs::read_to_string(&path).expect("a source");
+            let mut found = imported(&without_group(&source, group));
             found.remove(&of);
             imports.entry(of).or_default().extend(found);
         }
     }
+}
+
+/// A source file as it would read if the modules of a group were at the crate's root.
+fn without_group(source: &str, group: &str) -> String {
+    if group.is_empty() { source.into() } else { source.replace(&format!("{group}::"), "") }
 }
 
 /// The modules of the same crate that a source file refers to, excluding its tests.
