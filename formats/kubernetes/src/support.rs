@@ -27,6 +27,13 @@ pub enum Effect {
     Whole,
     /// The field has no effect, and the client gets this warning.
     Warned(&'static str),
+    /// The field has no effect. Its default, which Kubernetes fills in everywhere, gets no warning.
+    WarnedUnless {
+        /// The default.
+        default: &'static str,
+        /// The warning.
+        reason: &'static str,
+    },
     /// The field is rejected with this reason.
     Rejected(&'static str),
 }
@@ -41,6 +48,15 @@ pub(crate) const fn whole(type_name: &'static str, fields: &'static str) -> Supp
 
 pub(crate) const fn warned(type_name: &'static str, fields: &'static str, reason: &'static str) -> Support {
     Support { type_name, fields, effect: Effect::Warned(reason) }
+}
+
+pub(crate) const fn warned_unless(
+    type_name: &'static str,
+    field: &'static str,
+    default: &'static str,
+    reason: &'static str,
+) -> Support {
+    Support { type_name, fields: field, effect: Effect::WarnedUnless { default, reason } }
 }
 
 pub(crate) const fn rejected(type_name: &'static str, fields: &'static str, reason: &'static str) -> Support {
@@ -74,7 +90,10 @@ impl SupportTable {
                     }
                 }
                 Some(Effect::Whole) => {}
-                Some(Effect::Warned(reason)) => diagnostics.warn(&field, reason),
+                Some(Effect::WarnedUnless { default, .. }) if field.value == default => {}
+                Some(Effect::Warned(reason) | Effect::WarnedUnless { reason, .. }) => {
+                    diagnostics.warn(&field, reason)
+                }
                 Some(Effect::Rejected(reason)) => diagnostics.error(&field, reason),
                 None => diagnostics.error(&field, "rswarm does not support this field; remove it"),
             }

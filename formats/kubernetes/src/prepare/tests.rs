@@ -100,6 +100,9 @@ fn the_manual_lists_the_supported_fields() {
             let result = match effect {
                 Effect::Applied | Effect::Whole => "applied".to_owned(),
                 Effect::Warned(reason) => format!("warning: {reason}"),
+                Effect::WarnedUnless { default, reason } => {
+                    format!("no effect; a warning unless `{default}`: {reason}")
+                }
                 Effect::Rejected(reason) => format!("rejected: {reason}"),
             };
             rows.entry(result).or_default().push(field);

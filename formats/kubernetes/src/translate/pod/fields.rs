@@ -1,6 +1,6 @@
 //! The supported fields of pods, and of the objects that they refer to.
 
-use crate::support::{Support, applied, rejected, warned, whole};
+use crate::support::{Support, applied, rejected, warned, warned_unless, whole};
 
 const DRIVERS: &str = "awsElasticBlockStore azureDisk azureFile cephfs cinder csi fc flexVolume flocker \
     gcePersistentDisk glusterfs iscsi photonPersistentDisk portworxVolume quobyte rbd scaleIO storageos vsphereVolume";
@@ -23,7 +23,13 @@ pub(crate) const FIELDS: &[Support] = &[
         "name image imagePullPolicy command args workingDir env resources restartPolicy stdin tty",
     ),
     applied("Container", "volumeMounts securityContext livenessProbe readinessProbe startupProbe"),
-    applied("Container", "terminationMessagePath terminationMessagePolicy"),
+    warned_unless(
+        "Container",
+        "terminationMessagePath",
+        "/dev/termination-log",
+        "rswarm ignores this file; write to the log instead",
+    ),
+    warned_unless("Container", "terminationMessagePolicy", "File", "ignored: use `kubectl logs --previous`"),
     whole("Container", "ports envFrom lifecycle"),
     warned("Container", "stdinOnce", "standard input stays open for later clients"),
     warned("Container", "resizePolicy", "changed resources replace the pod"),

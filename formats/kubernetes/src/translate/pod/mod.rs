@@ -103,16 +103,6 @@ impl PodTranslator<'_> {
             self.diagnostics
                 .warn(&from.at("imagePullPolicy"), "ignored: the image is pulled if no node has it");
         }
-        if !matches!(from["terminationMessagePath"].text(), "" | "/dev/termination-log") {
-            self.diagnostics.warn(
-                &from.at("terminationMessagePath"),
-                "rswarm ignores this file; write to the log instead",
-            );
-        }
-        if from["terminationMessagePolicy"] == "FallbackToLogsOnError" {
-            self.diagnostics
-                .warn(&from.at("terminationMessagePolicy"), "ignored: use `kubectl logs --previous`");
-        }
         self.set_security(from, &mut container);
         self.set_env(from, &mut container);
         self.add_service_links(&mut container);
