@@ -132,8 +132,6 @@ pub const WRITE_THROUGH: u32 = 8;
 pub const POD_RUNTIME: u32 = 8;
 /// Further OIDC clients, and a configured device endpoint or redirect URI.
 pub const OIDC_CLIENTS: u32 = 8;
-/// The slots of an ordered service begin above 1.
-pub const LATER_SLOTS: u32 = 8;
 /// A certificate records the challenge that has obtained it.
 pub const PREFERRED_CHALLENGE: u32 = 8;
 

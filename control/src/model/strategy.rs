@@ -73,12 +73,15 @@ declare! {
     }
 }
 
+/// The feature level from which the slots of an ordered service can begin above 1.
+const LATER_SLOTS_LEVEL: u32 = 8;
+
 impl SlotOrdering {
     /// The limit of a StatefulSet's `ordinals.start`.
     pub const FIRST_SLOT_MAX: u32 = i32::MAX as u32;
 
     fn feature_level_for_first_slot(&self) -> u32 {
-        if self.first_slot > 1 { crate::level::LATER_SLOTS } else { 0 }
+        if self.first_slot > 1 { LATER_SLOTS_LEVEL } else { 0 }
     }
 }
 
