@@ -1,10 +1,9 @@
-//! One build: plans it, runs its stages in parallel, and exports the image.
+//! One build: its plan, its inputs, and the results of its stages.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Mutex, OnceLock};
 
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Context as _, Result, bail};
 use rswarm_containers::image::Platform;
 use rswarm_dockerfile::{CopySource, ImageName, Mount, Operation, Plan, PlanOutcome, Source, Stage};
 use rswarm_proto::v1 as pb;
@@ -12,10 +11,10 @@ use rswarm_proto::v1 as pb;
 use crate::cache::Cache;
 use crate::context::Context;
 use crate::images::BaseImage;
+use crate::rootfs::Rootfs;
 use crate::session::{Output, Session, diagnostic, failure};
 use crate::settings::{Settings, parse_platform};
-use crate::stage::{self, Rootfs};
-use crate::{Builder, Node, StepNetwork, export};
+use crate::{Builder, Node, StepNetwork};
 
 pub struct Build<'a> {
     pub builder: &'a Builder,
@@ -29,20 +28,7 @@ pub struct Build<'a> {
     /// Network namespaces that no step is using, by whether they have egress.
     pub idle_networks: Mutex<BTreeMap<bool, Vec<StepNetwork>>>,
     /// The result of each stage; `None` if it failed.
-    stages: Vec<OnceLock<Option<Rootfs<'a>>>>,
-}
-
-pub fn serve(builder: &Builder, node: &dyn Node, session: &Session, request: &pb::BuildStart) {
-    let result = catch_panic(|| {
-        let _active = builder.cache.begin_build()?;
-        let build = Build::prepare(builder, node, session, request)?;
-        build.run_stages();
-        export::export(&build, build.stage(build.plan.stages.len() - 1)?)
-    });
-    builder.cache.enforce_budget();
-    builder.caches.enforce_budget();
-    session.finish(result, &request.dockerfile);
-    builder.cache.sync();
+    pub stages: Vec<OnceLock<Option<Rootfs<'a>>>>,
 }
 
 impl<'a> Build<'a> {
@@ -60,7 +46,7 @@ impl<'a> Build<'a> {
         }
     }
 
-    fn prepare(
+    pub fn prepare(
         builder: &'a Builder,
         node: &'a dyn Node,
         session: &'a Session,
@@ -117,28 +103,6 @@ impl<'a> Build<'a> {
         }
         Ok(())
     }
-
-    fn run_stages(&self) {
-        std::thread::scope(|scope| {
-            for (stage, slot) in self.plan.stages.iter().zip(&self.stages) {
-                let finish = move |result: Result<Rootfs<'a>>| {
-                    if let Err(error) = &result {
-                        self.session.fail(failure(stage.lines, error));
-                    }
-                    let _ = slot.set(result.ok());
-                };
-                let run = move || {
-                    let _runtime = self.session.runtime.enter();
-                    finish(catch_panic(|| stage::run(self, stage)));
-                };
-                if let Err(error) =
-                    std::thread::Builder::new().name("build-stage".into()).spawn_scoped(scope, run)
-                {
-                    finish(Err(error).context("cannot start a thread for the build stage"));
-                }
-            }
-        });
-    }
 }
 
 impl Drop for Build<'_> {
@@ -146,12 +110,6 @@ impl Drop for Build<'_> {
         let _runtime = self.session.runtime.enter();
         crate::lock(&self.idle_networks).clear();
     }
-}
-
-/// Turns a panic into an error, since the client and other stages wait for the result.
-fn catch_panic<T>(work: impl FnOnce() -> Result<T>) -> Result<T> {
-    catch_unwind(AssertUnwindSafe(work))
-        .unwrap_or_else(|_| Err(anyhow!("internal error: see the daemon's log")))
 }
 
 /// The paths that a plan reads, by context.

@@ -15,7 +15,7 @@ use crate::build::Build;
 use crate::cache::{Key, Lease};
 use crate::images::BaseImage;
 use crate::progress::Progress;
-use crate::stage::Rootfs;
+use crate::rootfs::Rootfs;
 
 /// An image to which layers are being added.
 pub struct NewImage {

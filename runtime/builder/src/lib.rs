@@ -15,10 +15,13 @@ mod files;
 mod images;
 mod node;
 mod progress;
+mod rootfs;
 mod run;
+mod serve;
 mod session;
 mod settings;
 mod stage;
+mod step;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -134,7 +137,7 @@ impl Builder {
             let thread = std::thread::Builder::new().name("build".into());
             let started = thread.spawn(move || {
                 let _slot = slot;
-                build::serve(&builder, &*node, &session, &start);
+                serve::serve(&builder, &*node, &session, &start);
             });
             if let Err(error) = started {
                 tracing::error!("cannot start a build: {error}");

@@ -1,6 +1,6 @@
 //! Combines small writes, because a system call, a TLS record and a TCP segment each cost more than a copy.
 
-use crate::meter::lock;
+use crate::lock::lock;
 use bytes::{Buf as _, BytesMut};
 use std::cell::RefCell;
 use std::io::{self, IoSlice};

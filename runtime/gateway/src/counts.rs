@@ -4,6 +4,7 @@
 use http::StatusCode;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{BuildHasher as _, RandomState};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -134,6 +135,11 @@ impl CounterRegistry {
             .filter(|count| count.classes != [0; 5] || count.aborted > 0)
             .collect()
     }
+}
+
+/// Returns a random ID for a new set of counters, so that readers can detect a counter reset.
+pub(crate) fn new_series() -> u64 {
+    RandomState::new().hash_one(())
 }
 
 #[cfg(test)]

@@ -1,13 +1,12 @@
 //! Validates a request, finds its route, and counts the outcome.
 
 use crate::body::{Body, TEXT_PLAIN, empty, error, local_response};
-use crate::connection_limiter::ConnectionPermit;
+use crate::client::Client;
 use crate::counts::Counters;
 use crate::exchange::{Aborted, EarlyResponse, Exchange};
 use crate::gateway::Gateway;
 use crate::log::Line;
-use crate::origin::{self, ConnectionInfo, Origin};
-use crate::timeouts::ConnectionActivity;
+use crate::origin::{self, Origin};
 use crate::upgrade::{self, Upgrade};
 use crate::upload::{ClientBody, Upload};
 use crate::view::{RoutingView, Service};
@@ -21,17 +20,6 @@ use rswarm_routes::{Route, address};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Instant;
-
-/// The state of one client connection, shared by its requests.
-pub(crate) struct Client {
-    pub(crate) gateway: Arc<Gateway>,
-    pub(crate) connection_info: ConnectionInfo,
-    /// The server name (SNI) for which the client received a certificate.
-    pub(crate) server_name: Option<String>,
-    pub(crate) activity: Arc<ConnectionActivity>,
-    /// The connection's permit. A tunnel holds it after an upgrade.
-    pub(crate) permit: Arc<ConnectionPermit>,
-}
 
 /// Counts a request as aborted if dropped before the response is ready, which happens when the client disconnects.
 struct AbortGuard<'a>(Option<&'a Counters>);

@@ -2,12 +2,11 @@
 //! responds.
 
 use crate::body::{Body, BodyError, GuardedBody, empty, error};
+use crate::client::Client;
 use crate::counts::Counters;
-use crate::dispatch::Client;
 use crate::forward::{self, Failure, ForwardRequest, TaskResponse};
 use crate::gateway::Gateway;
 use crate::limits::InFlight;
-use crate::middleware::ResponseStep;
 use crate::origin::Origin;
 use crate::response_watch::WatchedBody;
 use crate::upgrade::Upgrade;
@@ -18,7 +17,7 @@ use http::header::{CONTENT_LENGTH, EXPECT, HeaderValue, RETRY_AFTER, TRANSFER_EN
 use http::uri::PathAndQuery;
 use http::{Request, Response, StatusCode, Version};
 use http_body_util::BodyExt as _;
-use rswarm_routes::{Protocol, Route};
+use rswarm_routes::{Cors, HeaderChanges, Protocol, Route};
 use std::sync::Arc;
 
 /// A response that the gateway generates itself instead of forwarding the request.
@@ -49,6 +48,14 @@ pub(crate) struct Exchange<'a> {
     pub(crate) in_flight: Vec<InFlight>,
     /// The counters of the task that has responded.
     pub(crate) task_counters: Option<Arc<Counters>>,
+}
+
+/// The part of a middleware that applies to the response.
+pub(crate) enum ResponseStep<'a> {
+    Headers(&'a HeaderChanges),
+    /// Adds CORS headers for the request's origin.
+    Cors(&'a Cors, String),
+    Compress,
 }
 
 impl<'a> Exchange<'a> {

@@ -1,5 +1,6 @@
 //! A gateway's shared state: the routing table, and everything else that requests share.
 
+use crate::canary::CanaryCounts;
 use crate::certificates::Certificates;
 use crate::compress::CompressionPermits;
 use crate::connection_limiter::{CONNECTIONS_MAX, ConnectionLimiter};
@@ -7,14 +8,16 @@ use crate::connector::Connector;
 use crate::counts::RequestCounts;
 use crate::limits::Limiters;
 use crate::log::Log;
+use crate::meter::DemandCounts;
 use crate::passwords::PasswordVerifier;
 use crate::table::Table;
 use crate::tasks::ConnectionPool;
 use crate::timeouts::ClientTimeouts;
 use crate::view::RoutingView;
-use crate::wake::WakeQueues;
-use crate::webhook;
+use crate::wake_queues::WakeQueues;
 use arc_swap::ArcSwap;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, RandomState};
 use std::io::Write;
 use std::sync::Arc;
@@ -44,6 +47,18 @@ pub struct Gateway {
     retry_budget: AtomicI64,
 }
 
+/// The counts for autoscaling and canaries, by service ID.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LoadCounts {
+    /// The request counts of autoscaled services, by service ID.
+    pub demand: BTreeMap<u64, DemandCounts>,
+    /// The attempt counts of services with a canary, by service ID.
+    pub canaries: BTreeMap<u64, CanaryCounts>,
+}
+
+/// The maximum total size of buffered webhook bodies. Only bytes already received count, so stalled clients cannot
+/// block others.
+const WEBHOOK_BUFFER_BYTES_MAX: usize = 32 << 20;
 /// The cost of a retry in the retry budget. Each request adds 1, so at most a fifth of all requests are retried.
 const RETRY_COST: i64 = 5;
 /// The maximum balance of the retry budget.
@@ -69,7 +84,7 @@ impl Gateway {
             limiter: ConnectionLimiter::default(),
             encoders: CompressionPermits::default(),
             queues: WakeQueues::default(),
-            webhook_bytes: Semaphore::new(webhook::BUFFERED_BYTES_MAX),
+            webhook_bytes: Semaphore::new(WEBHOOK_BUFFER_BYTES_MAX),
             table_changed: Notify::new(),
             view: ArcSwap::default(),
             random: RandomState::new(),
@@ -101,6 +116,16 @@ impl Gateway {
     /// The request counts since the gateway started, by service and version.
     pub fn counts(&self) -> Vec<RequestCounts> {
         self.view().counts.snapshot()
+    }
+
+    /// The current counts for autoscaling and canaries.
+    pub fn load_counts(&self) -> LoadCounts {
+        let mut counts = LoadCounts::default();
+        for service in &self.view().services {
+            counts.demand.extend(service.demand.as_ref().map(|it| (service.id, it.counts(&service.tasks))));
+            counts.canaries.extend(service.canary.as_ref().map(|it| (service.id, it.counts())));
+        }
+        counts
     }
 
     /// Waits until all connections and tunnels have closed.

@@ -10,6 +10,7 @@ mod apr1;
 mod body;
 mod canary;
 mod certificates;
+mod client;
 mod coalesce;
 mod compress;
 mod connection_limiter;
@@ -26,6 +27,7 @@ mod gateway;
 mod headers;
 mod limits;
 mod listener;
+mod lock;
 mod log;
 mod meter;
 mod middleware;
@@ -38,6 +40,7 @@ mod silence;
 mod socket_pool;
 mod stream;
 pub mod table;
+mod task_load;
 mod tasks;
 mod timeouts;
 mod tls;
@@ -48,11 +51,12 @@ mod upload;
 mod upstream_tls;
 mod view;
 mod wake;
+mod wake_queues;
 mod webhook;
 mod when_woken;
 mod workers;
 
-pub use canary::{AttemptId, CanaryCounts, CanaryLedger, Outcome, Outcomes, Phase, SILENCES_MS};
+pub use canary::{AttemptId, CanaryCounts, CanaryLedger, Outcome, Outcomes, Phase, Quality, SILENCES_MS};
 pub use certificates::{certificate_names, check_key_pair};
 pub use connector::{Connector, DaemonClient};
 pub use counts::{LATENCIES_MS, RequestCounts};
@@ -60,8 +64,7 @@ pub use daemon_protocol::{
     ConnectRequest, REFUSED, RESPONSE_OK, Request, SOCKETS_MAX, SocketsRequest, UNREACHABLE, UiRequest,
     WEBHOOK_BYTES_MAX, WakeRequest, WebhookRequest,
 };
-pub use gateway::Gateway;
-pub use meter::{DemandCounts, LoadCounts};
-pub use response_watch::Quality;
+pub use gateway::{Gateway, LoadCounts};
+pub use meter::DemandCounts;
 pub use timeouts::ClientTimeouts;
 pub use workers::Workers;

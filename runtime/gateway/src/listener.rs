@@ -2,14 +2,14 @@
 
 use crate::body::GuardedBody;
 use crate::certificates::ACME_TLS_ALPN;
+use crate::client::Client;
 use crate::coalesce::CorkedStream;
 use crate::connection_limiter::{self, ConnectionPermit};
-use crate::dispatch::Client;
 use crate::gateway::Gateway;
 use crate::origin::ConnectionInfo;
 use crate::proxy_protocol::PeekedStream;
 use crate::stream::Stream;
-use crate::timeouts::{ConnectionActivity, HEADER_BYTES_MAX, MonitoredStream};
+use crate::timeouts::{ConnectionActivity, HEADER_BYTES_MAX, MonitoredStream, RECEIVE_WINDOW_BYTES};
 use crate::tls::TlsAcceptor;
 use crate::when_woken::poll_when_woken;
 use crate::workers::Workers;
@@ -36,8 +36,6 @@ use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum number of concurrent requests on one connection.
 const STREAMS_MAX: u32 = 128;
-/// The HTTP/2 receive window of a stream, which limits an upload to this much per round trip.
-pub(crate) const RECEIVE_WINDOW_BYTES: u32 = 1 << 20;
 /// The receive window that all streams share. It is larger, so that a stalled upload leaves room for the others.
 const CONNECTION_WINDOW_BYTES: u32 = 4 * RECEIVE_WINDOW_BYTES;
 /// The send buffer of each response. With the windows and the header limit, it bounds the memory use of a connection.

@@ -1,28 +1,17 @@
 //! Measures the demand for autoscaled services. Requests are counted on arrival, because counting responses would
 //! understate the load on a saturated service.
 
-use crate::canary::CanaryCounts;
-use crate::gateway::Gateway;
-use crate::view::Task;
+use crate::counts::new_series;
+use crate::lock::lock;
+use crate::task_load::Task;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
-use std::hash::{BuildHasher as _, RandomState};
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::Instant;
 
 /// The shortest reported idle time after which the leader might scale a service to zero.
 const REPORTED_IDLE_TIME_MIN: Duration = Duration::from_secs(1);
-
-/// The counts for autoscaling and canaries, by service ID.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LoadCounts {
-    /// The request counts of autoscaled services, by service ID.
-    pub demand: BTreeMap<u64, DemandCounts>,
-    /// The attempt counts of services with a canary, by service ID.
-    pub canaries: BTreeMap<u64, CanaryCounts>,
-}
 
 /// A service's request counts since the gateway learned that it is autoscaled.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,18 +48,6 @@ pub(crate) struct OpenRequest {
     pub(crate) is_first_after_idle: bool,
 }
 
-impl Gateway {
-    /// The current counts for autoscaling and canaries.
-    pub fn load_counts(&self) -> LoadCounts {
-        let mut counts = LoadCounts::default();
-        for service in &self.view().services {
-            counts.demand.extend(service.demand.as_ref().map(|it| (service.id, it.counts(&service.tasks))));
-            counts.canaries.extend(service.canary.as_ref().map(|it| (service.id, it.counts())));
-        }
-        counts
-    }
-}
-
 impl Default for DemandMeter {
     fn default() -> Self {
         let counts = DemandCounts { series: new_series(), ..DemandCounts::default() };
@@ -88,7 +65,7 @@ impl DemandMeter {
         OpenRequest { meter: self.clone(), is_first_after_idle: std::mem::take(&mut state.is_reported_idle) }
     }
 
-    fn counts(&self, tasks: &[Task]) -> DemandCounts {
+    pub(crate) fn counts(&self, tasks: &[Task]) -> DemandCounts {
         // Also use the per-task in-flight counts, which include tunnels opened before this meter was created.
         let in_flight_at_tasks: usize = tasks.iter().map(Task::in_flight_requests).sum();
         let mut state = lock(&self.0);
@@ -116,13 +93,4 @@ impl Drop for OpenRequest {
         state.counts.open -= 1;
         state.active_at = now;
     }
-}
-
-/// Returns a random ID for a new set of counters, so that readers can detect a counter reset.
-pub(crate) fn new_series() -> u64 {
-    RandomState::new().hash_one(())
-}
-
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,28 +1,20 @@
 //! Runs a route's middlewares on the request, and their response steps in reverse order on the response.
 
 use crate::body::{Body, error, local_response};
-use crate::exchange::{EarlyResponse, Exchange};
+use crate::exchange::{EarlyResponse, Exchange, ResponseStep};
 use crate::{compress, cors, headers};
 use http::header::{
     AUTHORIZATION, CACHE_CONTROL, HeaderValue, LOCATION, RETRY_AFTER, SET_COOKIE, WWW_AUTHENTICATE,
 };
 use http::{Method, Response, StatusCode};
 use hyper::body::Body as _;
-use rswarm_routes::{BasicAuth, ClientKey, Cors, HeaderChanges, Limit, Maintenance, Middleware};
+use rswarm_routes::{BasicAuth, ClientKey, Limit, Maintenance, Middleware};
 use std::net::IpAddr;
 use std::time::Duration;
 
 /// The default page for a route in maintenance mode.
 const MAINTENANCE_PAGE: &str = "<!doctype html><meta name=viewport content=\"width=device-width\">\
     <title>Down for maintenance</title><h1>Down for maintenance</h1><p>Please try again later.</p>";
-
-/// The part of a middleware that applies to the response.
-pub(crate) enum ResponseStep<'a> {
-    Headers(&'a HeaderChanges),
-    /// Adds CORS headers for the request's origin.
-    Cors(&'a Cors, String),
-    Compress,
-}
 
 impl<'a> Exchange<'a> {
     /// Runs a middleware on the request. `Err` holds a response to send instead of forwarding the request.

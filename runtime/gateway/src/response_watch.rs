@@ -1,7 +1,7 @@
 //! Follows a task's response to its end, and judges it as its client would. A status of 200 says little about a gRPC
 //! call, or about a body that breaks off or stalls.
 
-use crate::canary::{Attempt, Outcome, Phase};
+use crate::canary::{Attempt, Outcome, Phase, Quality};
 use crate::counts::Counters;
 use crate::silence::Silence;
 use crate::upload::Upload;
@@ -17,19 +17,6 @@ use tokio::time::Instant;
 /// The media types of responses that may have nothing to send for any time.
 const EVENT_STREAM_TYPES: [&str; 3] =
     ["text/event-stream", "application/x-ndjson", "multipart/x-mixed-replace"];
-
-/// What a response means to its client.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Quality {
-    /// It is what the client has asked for.
-    Good,
-    /// It sends the client elsewhere. Only a comparison between revisions shows a fault.
-    Redirected,
-    /// It blames the client, so only a comparison between revisions shows a fault.
-    Rejected,
-    /// It is an error of the server.
-    Failed,
-}
 
 /// What a request says about the response that its client wants.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -3,7 +3,7 @@
 
 use crate::body::Body;
 use crate::connector::{Connector, UpstreamStream, UpstreamTarget};
-use crate::meter::lock;
+use crate::lock::lock;
 use crate::stream::Stream;
 use crate::{upstream_tls, workers};
 use http::{Request, Response};

@@ -14,6 +14,8 @@ use tokio::time::{Instant, sleep_until};
 
 /// The maximum size of a request's headers, in bytes.
 pub(crate) const HEADER_BYTES_MAX: usize = 64 << 10;
+/// The HTTP/2 receive window of a stream, which limits an upload to this much per round trip.
+pub(crate) const RECEIVE_WINDOW_BYTES: u32 = 1 << 20;
 
 /// The timeouts for client connections.
 #[derive(Clone, Copy, Debug)]

@@ -1,7 +1,8 @@
 //! Tunnels for upgraded connections, such as WebSockets. A tunnel stays with its task when routes change. Most tunnels
 //! are usually idle, so an idle tunnel holds no buffer.
 
-use crate::response_watch::{Quality, ResponseWatch};
+use crate::canary::Quality;
+use crate::response_watch::ResponseWatch;
 use crate::stream::Stream;
 use crate::timeouts::ConnectionActivity;
 use anyhow::Result;

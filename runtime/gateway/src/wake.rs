@@ -6,24 +6,14 @@ use crate::connector::UpstreamTarget;
 use crate::daemon_protocol::WakeRequest;
 use crate::forward::{Failure, ForwardRequest, TaskResponse};
 use crate::gateway::Gateway;
-use crate::listener::RECEIVE_WINDOW_BYTES;
-use crate::meter::lock;
-use crate::timeouts::HEADER_BYTES_MAX;
+use crate::lock::lock;
+use crate::timeouts::{HEADER_BYTES_MAX, RECEIVE_WINDOW_BYTES};
 use crate::view::{RoutingView, Service};
 use hyper::body::Body as _;
-use std::collections::BTreeMap;
-use std::net::IpAddr;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
-use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, sleep, timeout};
 
-/// The maximum number and total size of queued requests, across all services.
-const REQUESTS_MAX: usize = 1_000;
-const BYTES_MAX: usize = 64 << 20;
-/// How many requests from one queue are forwarded at a time.
-const CONCURRENT_FORWARDS_MAX: usize = 100;
 /// How long a forwarded request counts toward its queue's concurrency limit, so that long polls do not block the queue.
 const FORWARD_PERMIT_HOLD_MAX: Duration = Duration::from_secs(1);
 /// How often a request to wake a service is repeated, since one is lost if the daemon restarts or the leader changes.
@@ -34,54 +24,6 @@ const PROBE_DELAY: [Duration; 2] = [Duration::from_millis(5), Duration::from_mil
 const PROBE_TIMEOUT: [Duration; 2] = [Duration::from_millis(50), Duration::from_secs(1)];
 /// How often a gateway that has been replaced sends wake requests for services that still have requests in flight.
 const KEEP_AWAKE_INTERVAL: Duration = Duration::from_secs(2);
-
-pub(crate) struct WakeQueues {
-    /// The queues by service ID and port. A queue is dropped with its last request.
-    queues: Mutex<BTreeMap<(u64, u16), Weak<Queue>>>,
-    requests: Semaphore,
-    bytes: Semaphore,
-    /// The wake requests not yet sent to the daemon: the client's address by service ID.
-    calls: Mutex<BTreeMap<u64, IpAddr>>,
-    call_added: Notify,
-}
-
-struct Queue {
-    /// When a probe last found the service listening. The mutex is FIFO, so the requests waiting for it form the queue.
-    listening_at: tokio::sync::Mutex<Option<Instant>>,
-    forward_permits: Semaphore,
-}
-
-impl Default for WakeQueues {
-    fn default() -> Self {
-        Self {
-            queues: Mutex::default(),
-            requests: Semaphore::new(REQUESTS_MAX),
-            bytes: Semaphore::new(BYTES_MAX),
-            calls: Mutex::default(),
-            call_added: Notify::new(),
-        }
-    }
-}
-
-impl WakeQueues {
-    pub(crate) fn request_wake(&self, service: u64, client: IpAddr) {
-        lock(&self.calls).insert(service, client);
-        self.call_added.notify_one();
-    }
-
-    fn queue(&self, key: (u64, u16)) -> Arc<Queue> {
-        let mut queues = lock(&self.queues);
-        queues.get(&key).and_then(Weak::upgrade).unwrap_or_else(|| {
-            let queue = Arc::new(Queue {
-                listening_at: None.into(),
-                forward_permits: Semaphore::new(CONCURRENT_FORWARDS_MAX),
-            });
-            queues.retain(|_, queue| queue.strong_count() > 0);
-            queues.insert(key, Arc::downgrade(&queue));
-            queue
-        })
-    }
-}
 
 impl Gateway {
     /// Sends the daemon the pending requests to wake services that have scaled to zero. Never returns.

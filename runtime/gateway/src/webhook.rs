@@ -14,9 +14,6 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::SemaphorePermit;
 use tokio::time::timeout;
 
-/// The maximum total size of buffered webhook bodies. Only bytes already received count, so stalled clients cannot
-/// block others.
-pub(crate) const BUFFERED_BYTES_MAX: usize = 32 << 20;
 /// The maximum length of a signature or token.
 const CREDENTIAL_BYTES_MAX: usize = 128;
 /// The timeout for the client's body, and for the daemon's response.

@@ -15,7 +15,7 @@ use crate::cache::{Key, Lease};
 use crate::context::Context;
 use crate::files::users::resolve_owner;
 use crate::files::{Attributes, Changes, Data, DiskTree, Entry, Kind};
-use crate::stage::{Files, StepRun};
+use crate::step::{Files, StepRun};
 use target::Target;
 pub use target::describe_missing;
 
@@ -39,7 +39,7 @@ pub fn copy<'a>(step: &StepRun<'_, 'a>, copy: &Copy) -> Result<Lease<'a>> {
     }
 
     let source = files.open(build)?;
-    let lower = step.rootfs.mount(build)?;
+    let lower = step.rootfs.mount(build.cache)?;
     let owner = copy.chown.as_ref().map(|owner| resolve_owner(build.cache, &lower, owner)).transpose()?;
     let mut target =
         Target::new(step, copy, Changes::new(&lower, Attributes { owner, chmod: copy.chmod.as_ref() }))?;
@@ -77,7 +77,7 @@ pub fn create_workdir<'a>(step: &StepRun<'_, 'a>, path: &str, user: &str) -> Res
     if let Some(layer) = cache.find(&key).filter(|_| !step.no_cache) {
         return Ok(layer);
     }
-    let lower = step.rootfs.mount(step.build)?;
+    let lower = step.rootfs.mount(step.build.cache)?;
     let mut changes = Changes::default();
     if let Some((_, existing)) = crate::files::follow_symlinks(&lower, Path::new(path))? {
         ensure!(existing.is_directory(), "`{path}` exists and is not a directory");

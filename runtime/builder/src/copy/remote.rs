@@ -12,7 +12,7 @@ use rswarm_proto::v1 as pb;
 use crate::cache::{Key, Lease};
 use crate::context::Context;
 use crate::files::{DiskTree, Entry, Tree, hash_file};
-use crate::stage::StepRun;
+use crate::step::StepRun;
 
 /// The name of a download in its cache record.
 const FILE_NAME: &str = "download";

@@ -8,7 +8,7 @@ use rswarm_dockerfile::{Copy, IgnoreRules, Source, glob};
 use crate::build::Build;
 use crate::cache::TempPath;
 use crate::files::{Changes, Entry, Kind, Tree, archive, follow_symlinks, resolve, select};
-use crate::stage::StepRun;
+use crate::step::StepRun;
 
 pub struct Target<'s, 'a> {
     pub changes: Changes<'s>,

@@ -13,7 +13,7 @@ use rswarm_system::wall_clock::now_ms;
 
 use super::mounts::{MOUNT_SOURCE_NAME, bind, copy_source, source_key};
 use crate::cache::{Key, Lease};
-use crate::stage::StepRun;
+use crate::step::StepRun;
 
 pub struct CacheMount<'a> {
     record: Lease<'a>,

@@ -17,7 +17,7 @@ use rswarm_system::tree_usage::measure_tree;
 use rswarm_system::wall_clock::now_ms;
 
 use crate::cache::{Key, Lease, TempPath};
-use crate::stage::StepRun;
+use crate::step::StepRun;
 use crate::{StepNetwork, lock};
 use container::Container;
 use mounts::Mounts;
@@ -111,7 +111,7 @@ fn container_request(step: &StepRun, run: &Run) -> ContainerRequest {
     let build = step.build;
     let options = step.build.settings.request;
     let non_zero = |value: u64| (value != 0).then_some(value);
-    let mut request = ContainerRequest::new("", step.rootfs.lower_dirs(build), run.args.clone());
+    let mut request = ContainerRequest::new("", step.rootfs.lower_dirs(build.cache), run.args.clone());
     request.env = [&run.proxy_env[..], &run.env].concat();
     request.user.clone_from(&run.user);
     request.workdir.clone_from(&run.workdir);

@@ -15,7 +15,7 @@ use crate::cache::{Key, TempPath};
 use crate::copy::describe_missing;
 use crate::files::{Changes, Kind, Tree, follow_symlinks};
 use crate::session::Request;
-use crate::stage::{Files, StepRun};
+use crate::step::{Files, StepRun};
 
 /// The fixed name of a mount's source inside its temporary directory or cache record.
 pub const MOUNT_SOURCE_NAME: &str = "mounted";

@@ -5,7 +5,7 @@ use std::io;
 use std::mem;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 
-use crate::log::Stream;
+use crate::stream::Stream;
 use crate::sys;
 
 /// An attached client.

@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 
 use crate::device_filter;
+pub use crate::device_filter::DeviceRule;
 pub use usage::{OpenFiles, Pressure, Usage, UsageReader};
 
 /// The v1 controllers we use, where they exist.
@@ -129,19 +130,6 @@ pub struct IoLimit {
     pub read_bps: Option<u64>,
     /// The write limit; `None` means unlimited.
     pub write_bps: Option<u64>,
-}
-
-/// A rule that allows access to devices, by type and optionally by major and minor number.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct DeviceRule {
-    /// `true` for block devices, `false` for character devices.
-    pub is_block: bool,
-    /// The major number; `None` matches any.
-    pub major: Option<u32>,
-    /// The minor number; `None` matches any.
-    pub minor: Option<u32>,
-    /// Any combination of `r` (read), `w` (write) and `m` (mknod).
-    pub access: String,
 }
 
 /// A limit that a machine cannot enforce, because it lacks the cgroup controller.

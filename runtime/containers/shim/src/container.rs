@@ -7,6 +7,7 @@ use std::time::Duration;
 use rswarm_shim::cgroup::Cgroup;
 
 use crate::bundle::{Bundle, Namespace};
+use crate::child::kill_and_reap;
 use crate::guard::KillGuard;
 use crate::process::{self, ProcessLaunch};
 use crate::rootfs;
@@ -78,7 +79,7 @@ fn spawn(bundle: &Bundle, users: Option<&UserNamespace>, stdio: [RawFd; 3]) -> R
     match process::wait_for_exec(&errors) {
         Ok(terminal) => Ok(StartedContainer { child, pty_master: terminal, kill_guard: None }),
         Err(failure) => {
-            process::kill_and_reap(&child);
+            kill_and_reap(&child);
             Err(failure)
         }
     }

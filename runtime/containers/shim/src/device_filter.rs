@@ -4,7 +4,18 @@ use std::io;
 use std::mem;
 use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
 
-use crate::cgroup::DeviceRule;
+/// A rule that allows access to devices, by type and optionally by major and minor number.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DeviceRule {
+    /// `true` for block devices, `false` for character devices.
+    pub is_block: bool,
+    /// The major number; `None` matches any.
+    pub major: Option<u32>,
+    /// The minor number; `None` matches any.
+    pub minor: Option<u32>,
+    /// Any combination of `r` (read), `w` (write) and `m` (mknod).
+    pub access: String,
+}
 
 const BPF_PROG_LOAD: i64 = 5;
 const BPF_PROG_ATTACH: i64 = 8;

@@ -10,8 +10,9 @@ use rswarm_shim::cgroup::Cgroup;
 use rswarm_shim::protocol::{ExecOptions, Reply};
 
 use crate::bundle::Bundle;
+use crate::child::decode_wait_status;
 use crate::exec_process::{ExecProcess, PendingExec};
-use crate::process::{ProcessLaunch, decode_wait_status};
+use crate::process::ProcessLaunch;
 use crate::reaper::REAP_TIMEOUT;
 use crate::sys::{self, Child, StartFailure};
 use crate::users::UserNamespace;

@@ -5,7 +5,7 @@ use std::os::fd::{AsRawFd, OwnedFd};
 
 use rswarm_shim::cgroup::Cgroup;
 
-use crate::process::kill_and_reap;
+use crate::child::kill_and_reap;
 use crate::sys::{self, Child, ForkResult, Result};
 
 /// Kills the container when the shim exits, unless the guard is dropped first.

@@ -5,7 +5,7 @@ use std::os::unix::net::UnixDatagram;
 
 use rswarm_shim::protocol::JOURNAL_SOCKET;
 
-use crate::log::Stream;
+use crate::stream::Stream;
 
 pub struct JournaldWriter {
     socket: Option<UnixDatagram>,

@@ -8,15 +8,10 @@ use rswarm_shim::protocol::{LogDriver, LogOptions};
 
 use crate::journal::JournaldWriter;
 use crate::log_file::LogFile;
+use crate::stream::Stream;
 
 /// The maximum length of a line fragment, in bytes. Longer lines are split.
 pub const LINE_MAX: usize = 16 * 1024;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Stream {
-    Stdout,
-    Stderr,
-}
 
 pub struct LogWriter {
     sink: LogSink,

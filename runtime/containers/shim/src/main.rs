@@ -7,6 +7,7 @@
 mod attach;
 mod bundle;
 mod cgroup_queue;
+mod child;
 mod container;
 mod exec_process;
 mod execs;
@@ -24,6 +25,7 @@ mod reaper;
 mod rootfs;
 mod runtime;
 mod serve;
+mod stream;
 mod subpath;
 mod sys;
 mod terminal;
@@ -45,9 +47,10 @@ use rswarm_shim::protocol::{
 
 use crate::bundle::Bundle;
 use crate::container::StartedContainer;
-use crate::log::{LogWriter, Stream, now_unix_ns};
+use crate::log::{LogWriter, now_unix_ns};
 use crate::runtime::OciRuntime;
 use crate::serve::{ContainerStreams, Shim};
+use crate::stream::Stream;
 use crate::sys::{ForkResult, Result, StartFailure, check};
 use crate::users::UserNamespace;
 

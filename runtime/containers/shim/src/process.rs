@@ -16,7 +16,7 @@ use rswarm_shim::protocol::WindowSize;
 use crate::bundle::{Process, Rlimit};
 use crate::init;
 use crate::rootfs;
-use crate::sys::{self, Child, RESOLVE_IN_ROOT, Result, StartFailure, c_string, check, error_message};
+use crate::sys::{self, RESOLVE_IN_ROOT, Result, StartFailure, c_string, check, error_message};
 use crate::terminal;
 use crate::users::UserNamespace;
 
@@ -74,22 +74,6 @@ pub fn decode_failure(message: &[u8]) -> StartFailure {
         }
         None => StartFailure::setup_error("the child process failed without an error message"),
     }
-}
-
-/// The exit code for a wait status, and the signal that killed the process, if any.
-pub fn decode_wait_status(status: i32) -> (i32, Option<i32>) {
-    if libc::WIFSIGNALED(status) {
-        let signal = libc::WTERMSIG(status);
-        (128 + signal, Some(signal))
-    } else {
-        (libc::WEXITSTATUS(status), None)
-    }
-}
-
-pub fn kill_and_reap(child: &Child) {
-    let _ = sys::pidfd_signal(&child.pidfd, libc::SIGKILL);
-    // SAFETY: waits for our own child; the status pointer may be null.
-    unsafe { libc::waitpid(child.pid, ptr::null_mut(), 0) };
 }
 
 /// Executes the command on a new terminal, after sending the master side to the shim.

@@ -5,7 +5,7 @@ use std::mem;
 use std::ptr;
 use std::time::{Duration, Instant};
 
-use crate::process::decode_wait_status;
+use crate::child::decode_wait_status;
 
 /// How long killed processes get to exit. The shim kills what is left after that.
 pub const REAP_TIMEOUT: Duration = Duration::from_millis(500);

@@ -17,10 +17,11 @@ use rswarm_shim::protocol::{CONFIG_FILE, ROOT_DIR, RUNTIME_DIR, WindowSize};
 use serde_json::Value;
 
 use crate::bundle::Bundle;
+use crate::child::{decode_wait_status, kill_and_reap};
 use crate::container::{self, StartedContainer};
 use crate::guard::KillGuard;
 use crate::oci::{self, HostFacts};
-use crate::process::{self, User, decode_wait_status};
+use crate::process::{self, User};
 use crate::rootfs;
 use crate::sys::{self, Child, ForkResult, Result, StartFailure, c_path, c_string, check};
 
@@ -105,7 +106,7 @@ impl<'a> OciRuntime<'a> {
             }
             Err(failure) => {
                 // Reap the process now, because some runtimes mistake a zombie for a running process and wait for it.
-                process::kill_and_reap(&child);
+                kill_and_reap(&child);
                 Err(failure)
             }
         }
@@ -176,7 +177,7 @@ impl<'a> OciRuntime<'a> {
         };
         drop(child_reports);
         if let Err(failure) = process::wait_for_exec(&reports) {
-            process::kill_and_reap(&child);
+            kill_and_reap(&child);
             return Err(failure);
         }
         let name = self.path.display();
@@ -184,7 +185,7 @@ impl<'a> OciRuntime<'a> {
             Some(0) => Ok(()),
             Some(status) => Err(self.command_failure(arguments[0], status, &log)),
             None => {
-                process::kill_and_reap(&child);
+                kill_and_reap(&child);
                 Err(StartFailure::setup_error(format!(
                     "{name} {} timed out after {COMMAND_TIMEOUT:?}",
                     arguments[0]

@@ -19,11 +19,12 @@ use rswarm_shim::record;
 use crate::attach::{self, AttachedClient};
 use crate::bundle::Bundle;
 use crate::cgroup_queue::{CgroupOperation, CgroupQueue};
+use crate::child::decode_wait_status;
 use crate::container;
 use crate::execs::{ExecTable, Response};
-use crate::log::{LogWriter, Stream, now_unix_ns};
-use crate::process::decode_wait_status;
+use crate::log::{LogWriter, now_unix_ns};
 use crate::runtime::OciRuntime;
+use crate::stream::Stream;
 use crate::sys::{self, Child, StartFailure};
 use crate::users::UserNamespace;
 

@@ -9,7 +9,7 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::Path;
 
 use crate::bundle::{IdMapping, Linux};
-use crate::process::kill_and_reap;
+use crate::child::kill_and_reap;
 use crate::sys::{self, ForkResult, Result, StartFailure, check};
 
 /// A user namespace and its range of host IDs.

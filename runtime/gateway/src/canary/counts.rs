@@ -1,7 +1,6 @@
 //! What a gateway tells its daemon about a canary.
 
 use crate::counts::LATENCIES_MS;
-use crate::response_watch::Quality;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
@@ -53,6 +52,19 @@ pub struct Outcomes {
     pub longest_silences: Histogram,
     /// The streams, by how long they had been silent at their end.
     pub final_silences: Histogram,
+}
+
+/// What a response means to its client.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Quality {
+    /// It is what the client has asked for.
+    Good,
+    /// It sends the client elsewhere. Only a comparison between revisions shows a fault.
+    Redirected,
+    /// It blames the client, so only a comparison between revisions shows a fault.
+    Rejected,
+    /// It is an error of the server.
+    Failed,
 }
 
 impl Outcomes {

@@ -10,9 +10,9 @@
 //!    before.
 
 use super::counts::{CanaryCounts, Outcomes, silence_bucket};
+use crate::canary::Quality;
 use crate::counts::bucket;
-use crate::meter::new_series;
-use crate::response_watch::Quality;
+use crate::counts::new_series;
 use crate::silence::Silence;
 use crate::table::Task;
 use crate::upload::Upload;

@@ -4,14 +4,13 @@
 mod counts;
 mod ledger;
 
-pub use counts::{CanaryCounts, Outcomes, SILENCES_MS};
+pub use counts::{CanaryCounts, Outcomes, Quality, SILENCES_MS};
 pub use ledger::{AttemptId, CanaryLedger, Outcome, Phase};
 
 use crate::connector::is_unreachable;
-use crate::meter::lock;
-use crate::response_watch::Quality;
+use crate::lock::lock;
+use crate::task_load::Task;
 use crate::upload::Upload;
-use crate::view::Task;
 use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
