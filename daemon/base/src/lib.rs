@@ -25,6 +25,7 @@ pub mod machine_load;
 pub mod overlay;
 pub mod registry_credentials;
 pub mod rpc;
+pub mod sandbox;
 pub mod sockets;
 pub mod supervisor;
 pub mod task_sockets;

@@ -3,9 +3,9 @@
 
 use anyhow::{Context as _, Result};
 use futures_util::future::BoxFuture;
-use rswarm_base::backups::confinement::{STREAM_PAIR, isolate_process};
-use rswarm_base::gateway::sandbox::{allow, apply_seccomp_with, argument_equals, enter_cgroup};
+use rswarm_base::gateway::sandbox::enter_cgroup;
 use rswarm_base::handover;
+use rswarm_base::sandbox::{STREAM_PAIR, allow, apply_seccomp_with, argument_equals, isolate_process};
 use serde_json::json;
 use std::io;
 use std::os::fd::{AsFd as _, OwnedFd};

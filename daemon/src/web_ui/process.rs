@@ -5,6 +5,7 @@ use crate::member::Member;
 use anyhow::{Context as _, Result, bail, ensure};
 use rswarm_base::authentication::UI_FRONT_END;
 use rswarm_base::rpc::access::Peer;
+use rswarm_base::sandbox;
 use rswarm_control::model::{Identity, IdentityKind, NodeCondition};
 use rswarm_control::report::problems::Kind;
 use rustix::net::{AddressFamily, SocketFlags, SocketType, socketpair};
@@ -12,7 +13,7 @@ use std::process::Stdio;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::net::UnixStream;
-use tokio::process::{Child, Command};
+use tokio::process::Child;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -131,14 +132,10 @@ impl Supervisor {
 fn spawn_ui(cgroup_parent: &str) -> Result<(Child, ControlSocket)> {
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
     let (control, input) = socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, flags, None)?;
-    let child = Command::new("/proc/self/exe")
-        .arg0("rswarm")
-        .args([COMMAND, &format!("{cgroup_parent}/gateway")])
-        .env_clear()
+    let child = sandbox::command(COMMAND)
+        .arg(format!("{cgroup_parent}/gateway"))
         .stdin(input)
         .stdout(Stdio::null())
-        .process_group(0)
-        .kill_on_drop(true)
         .spawn()
         .context("the process did not start")?;
     Ok((child, ControlSocket::new(control)?))

@@ -1,9 +1,10 @@
 //! The backup process, which performs one operation on one repository.
 
+use super::files;
 use super::protocol::{
     self, CANCEL_GRACE, COMMAND, Frame, Job, Operation, Outcome, Output, S3Settings, Snapshot,
 };
-use super::{confinement, files};
+use crate::sandbox::{RESOLVER_FILES, apply_seccomp_with, isolate_process, network_rules};
 use crate::volume_wire;
 use anyhow::{Context as _, Result, bail};
 use bytes::Bytes;
@@ -24,6 +25,9 @@ use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
+/// The UID and GID of backup processes, which belong to no account.
+const BACKUP_UID: u32 = 64_936;
+
 static IS_CANCELED: AtomicBool = AtomicBool::new(false);
 
 /// Runs a backup process, if this process was started for that purpose.
@@ -40,7 +44,7 @@ fn perform_job(daemon: &UnixStream) -> Result<Output> {
     let Job { password, s3, operation } = protocol::receive::<Frame>(daemon)?.to_value()?;
     // Create the S3 client before entering the sandbox, because it reads the system's CA certificates.
     let s3 = s3.map(open_s3).transpose()?;
-    confinement::confine(s3.is_some()).context("cannot confine the backup process")?;
+    confine(s3.is_some()).context("cannot confine the backup process")?;
     std::thread::Builder::new().spawn(exit_after_hangup)?;
 
     let storage: Box<dyn Storage> = match (s3, &operation) {
@@ -247,4 +251,10 @@ impl Storage for DaemonStorage {
     fn remove(&self, path: &str) -> io::Result<()> {
         self.call(path, FileOperation::Remove(Whole {})).map(drop)
     }
+}
+
+/// Leaves the process no files but those of the DNS resolver, and a network only if it needs one. Must be called before any threads are started.
+fn confine(needs_network: bool) -> Result<()> {
+    isolate_process(BACKUP_UID, &RESOLVER_FILES, || Ok(()))?;
+    apply_seccomp_with(if needs_network { network_rules() } else { Vec::new() }, true)
 }

@@ -2,7 +2,6 @@
 //! parses them. The daemon reads and writes the files of volumes, and performs the child's requests to other nodes.
 
 pub mod child;
-pub mod confinement;
 mod directories;
 mod files;
 mod process;

@@ -1,8 +1,8 @@
 //! Starts and supervises a backup process, and exchanges the files of a snapshot with it.
 
-use super::confinement::inherited_variables;
 use super::protocol::{self, CANCEL_GRACE, COMMAND, Frame, Job, Outcome, Output};
 use super::store_client::StoreClient;
+use crate::sandbox::{self, inherited_variables};
 use crate::{background, volume_wire};
 use anyhow::{Context as _, Result, anyhow};
 use rswarm_containers::volume::staging::check_free_space;
@@ -13,7 +13,6 @@ use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use tokio::process::Command;
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
@@ -44,15 +43,10 @@ pub(super) async fn run_job(
     requests.set_nonblocking(true)?;
     let socket = Arc::new(socket);
     let requests = tokio::net::UnixStream::from_std(requests)?;
-    let mut child = Command::new("/proc/self/exe")
-        .arg0("rswarm")
-        .arg(COMMAND)
-        .env_clear()
+    let mut child = sandbox::command(COMMAND)
         .envs(inherited_variables())
         .stdin(OwnedFd::from(input))
         .stdout(OwnedFd::from(output))
-        .process_group(0)
-        .kill_on_drop(true)
         .spawn()
         .context("cannot start the backup process")?;
     let storage = store.map(|store| {

@@ -104,7 +104,7 @@ pub async fn stop_gateways(run_dir: &Path, cgroup_parent: &str) {
         tracing::warn!("the gateway did not stop in time: {error:#}");
     }
     // Remove the cgroup, which also kills any replaced gateways that are still draining connections.
-    let _ = tokio::task::spawn_blocking(move || sandbox::remove_cgroup(&reconciler.cgroup_path)).await;
+    let _ = tokio::task::spawn_blocking(move || crate::sandbox::remove_cgroup(&reconciler.cgroup_path)).await;
     let _ = std::fs::remove_dir_all(socket_directory(run_dir));
 }
 
@@ -274,7 +274,7 @@ impl GatewayReconciler {
             // An unresponsive gateway would hold its ports and keep a new one from starting.
             tracing::warn!("the gateway is not responding; killing it");
             let group = self.cgroup_path.clone();
-            let _ = tokio::task::spawn_blocking(move || sandbox::remove_cgroup(&group)).await;
+            let _ = tokio::task::spawn_blocking(move || crate::sandbox::remove_cgroup(&group)).await;
             return None;
         };
         Some(RunningGateway { stream, hello: hello.ok()?? })

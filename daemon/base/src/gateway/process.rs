@@ -2,6 +2,7 @@
 
 use super::{counts, frames, ports, sandbox};
 use crate::handover;
+use crate::sandbox::unprivileged_uid;
 use anyhow::{Context as _, Result};
 use nix::sys::resource::{Resource, setrlimit};
 use nix::unistd::{Gid, Uid, setgid, setgroups, setuid};
@@ -120,22 +121,6 @@ fn run(directory: &Path, group: &str) -> Result<()> {
 /// The UID that gateways run as; `None` if they keep the daemon's.
 pub fn gateway_uid() -> Option<u32> {
     unprivileged_uid(GATEWAY_UID)
-}
-
-/// Returns `user`, or `None` if there are no privileges to drop: the process is not root, or is root only in a user
-/// namespace that does not map this UID.
-pub(crate) fn unprivileged_uid(user: u32) -> Option<u32> {
-    let map = std::fs::read_to_string("/proc/self/uid_map").unwrap_or_default();
-    (rustix::process::geteuid().is_root() && is_mapped(&map, user)).then_some(user)
-}
-
-/// Whether a user namespace maps a UID. Each line of `uid_map` has the first UID inside, the first UID outside, and
-/// the length of the range.
-fn is_mapped(map: &str, user: u32) -> bool {
-    map.lines().any(|line| {
-        let numbers: Vec<u64> = line.split_whitespace().filter_map(|word| word.parse().ok()).collect();
-        matches!(numbers[..], [first, _, count] if (first..first + count).contains(&u64::from(user)))
-    })
 }
 
 /// Resets the protective OOM score inherited from the daemon, because clients control how much memory a gateway uses.
@@ -291,12 +276,5 @@ mod tests {
         result.expect("in time").expect("an answer");
         assert!(response.starts_with("HTTP/1.1 200 "), "{response}");
         gateway.abort();
-    }
-
-    #[test]
-    fn the_gateway_uid_may_be_unmapped_in_a_user_namespace() {
-        assert!(is_mapped("         0          0 4294967295\n", GATEWAY_UID));
-        assert!(is_mapped("0 1000 1\n1 100000 65536\n", GATEWAY_UID));
-        assert!(!is_mapped("0 1000 1\n", GATEWAY_UID) && !is_mapped("", GATEWAY_UID));
     }
 }

@@ -149,7 +149,7 @@ impl Sources {
     /// Kills the remaining processes, and removes their cgroup.
     pub async fn stop(&self) {
         let cgroup = self.cgroup.clone();
-        let _ = tokio::task::spawn_blocking(move || sandbox::remove_sync_cgroup(&cgroup)).await;
+        let _ = tokio::task::spawn_blocking(move || rswarm_base::sandbox::remove_cgroup(&cgroup)).await;
     }
 }
 

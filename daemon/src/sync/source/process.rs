@@ -3,7 +3,7 @@
 use super::protocol::{COMMAND, Job, MESSAGE_BYTES_MAX, json_line, split_message};
 use anyhow::{Context as _, Result, anyhow, ensure};
 use bytes::Bytes;
-use rswarm_base::backups::confinement::inherited_variables;
+use rswarm_base::sandbox::{self, inherited_variables};
 use rswarm_formats::files::repository::{ErrorKind, SourceError};
 use serde::de::DeserializeOwned;
 use std::os::fd::OwnedFd;
@@ -11,7 +11,6 @@ use std::process::Stdio;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
-use tokio::process::Command;
 
 const TEXT_BYTES_MAX: usize = 2000;
 
@@ -55,16 +54,12 @@ async fn exchange_messages(
     socket.set_nonblocking(true)?;
     let mut socket = UnixStream::from_std(socket)?;
     let api = api.map(UnixStream::into_std).transpose()?;
-    let mut child = Command::new("/proc/self/exe")
-        .arg0("rswarm")
-        .args([COMMAND, cgroup])
-        .env_clear()
+    let mut child = sandbox::command(COMMAND)
+        .arg(cgroup)
         // Pass the proxy variables only to jobs that use the network, because a proxy URL may contain a password.
         .envs(inherited_variables().filter(|_| matches!(job, Job::Poll(..) | Job::Fetch { .. })))
         .stdin(OwnedFd::from(input))
         .stdout(api.map_or_else(Stdio::null, |api| OwnedFd::from(api).into()))
-        .process_group(0)
-        .kill_on_drop(true)
         .spawn()
         .context("cannot start the sync process")?;
     let line = json_line(job)?;

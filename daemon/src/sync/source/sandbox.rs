@@ -3,39 +3,25 @@
 
 use anyhow::{Context as _, Result};
 use bytes::Bytes;
-use rswarm_base::backups::confinement::{RESOLVER_FILES, STREAM_PAIR, isolate_process, network_rules};
-use rswarm_base::gateway::sandbox::{allow, apply_seccomp_with, argument_equals};
+use rswarm_base::sandbox::{
+    RESOLVER_FILES, STREAM_PAIR, allow, apply_seccomp_with, argument_equals, enter_cgroup, isolate_process,
+    network_rules,
+};
 use rswarm_git::Placeholders;
-use rswarm_shim::cgroup::{Cgroup, CgroupLayout, Limits};
 use rustix::event::{PollFd, PollFlags};
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 /// The UID and GID of sync processes, which belong to no account.
 const SYNC_UID: u32 = 64_935;
 /// The combined memory limit of all sync processes on a node, including their checkouts in tmpfs.
 const MEMORY_BYTES_MAX: u64 = 1 << 30;
 const THREADS_MAX: u64 = 2_048;
-const CGROUP_REMOVE_TIMEOUT: Duration = Duration::from_secs(2);
 const CHECKOUT_SYSCALLS: &str = "faccessat faccessat2 getcwd getdents64 geteuid getuid lstat newfstatat open openat pread64 readlink readlinkat \
     stat statx uname";
 
 pub(super) fn enter_sync_cgroup(path: &str) -> Result<()> {
-    let cgroup = sync_cgroup(path).context("cgroups are not mounted")?;
-    cgroup.create()?;
-    let limits =
-        Limits { memory_bytes: Some(MEMORY_BYTES_MAX), pids: Some(THREADS_MAX), ..Limits::default() };
-    cgroup.apply_limits(&limits.without_unsupported(&cgroup.missing_controllers()))?;
-    Ok(cgroup.add_current_process(false)?)
-}
-
-pub(super) fn remove_sync_cgroup(path: &str) {
-    let Some(cgroup) = sync_cgroup(path) else { return };
-    cgroup.kill();
-    if let Err(error) = cgroup.remove(CGROUP_REMOVE_TIMEOUT) {
-        tracing::debug!(%error, "cannot remove the sync cgroup");
-    }
+    enter_cgroup(path, Some(MEMORY_BYTES_MAX), THREADS_MAX)
 }
 
 pub(super) fn confine_to_network() -> Result<()> {
@@ -70,8 +56,4 @@ fn finish_confinement(rules: Vec<Value>) -> Result<()> {
         std::process::exit(1);
     })?;
     Ok(())
-}
-
-fn sync_cgroup(path: &str) -> Option<Cgroup> {
-    Some(Cgroup { layout: CgroupLayout::detect(Path::new("/sys/fs/cgroup"))?, path: path.to_owned() })
 }
