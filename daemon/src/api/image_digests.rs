@@ -189,7 +189,11 @@ impl Control {
             FailureKind::Denied
                 if on_denial == OnDenial::Reject && !self.may_be_on_a_worker(lookup, reference).await =>
             {
-                "log in with `rswarm login --cluster`"
+                if self.caller().is_cluster_admin() {
+                    "log in with `rswarm login --cluster`"
+                } else {
+                    "log in with `rswarm login`"
+                }
             }
             _ => return Ok(()),
         };

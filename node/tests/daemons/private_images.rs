@@ -131,7 +131,8 @@ fn a_namespace_uses_only_its_own_logins_and_allowed_registries() {
     node.until("the node has the image", |_| admin.run("image ls").out.contains("/app"));
 
     blog.run(&pull).rejected(1, &["login"]);
-    blog.create("app", &format!("--with-registry-auth {name}")).rejected(1, &["namespace blog has no image"]);
+    blog.create("app", &format!("--with-registry-auth {name}"))
+        .rejected(1, &["UNAUTHORIZED", "log in with `rswarm login`"]);
     blog.create("pinned", &format!("{name}@{digest}")).rejected(1, &["namespace blog has no image"]);
     assert!(blog.run(&format!("logout {address}")).success().contains("Not logged in"));
     shop.run(&format!("logout {address}")).success();
