@@ -489,8 +489,8 @@ fn a_malicious_archive_is_rejected() {
             &["cannot load", "../../evil"],
         ),
         (
-            "a symlink escape",
-            image("bad:1", &archive(&[link("out", outside), file("out/evil")]), None),
+            "a symlink loop",
+            image("bad:1", &archive(&[link("out", "out"), file("out/evil")]), None),
             &["cannot load", "out/evil"],
         ),
         (
@@ -511,6 +511,9 @@ fn a_malicious_archive_is_rejected() {
         assert_eq!(left, 0, "{what} is left");
     }
     node.rswarm(&["image", "load", "-i", "/nonexistent"]).rejected(1, &["/nonexistent"]);
+    // As in containerd, a symlink leads to a path inside the layer.
+    load(&image("linked:1", &archive(&[link("out", outside), file("out/evil")]), None)).success();
+    assert_eq!(fs::read_dir(outside).expect("the path exists").count(), 0, "a file got out");
     load(&good).success();
     assert!(listed().contains("good"), "{}", listed());
 }
@@ -757,14 +760,17 @@ fn a_manager_with_a_full_log_still_reads_and_recovers_by_itself() {
 fn a_task_without_credentials_is_rejected_with_the_registry_error() {
     let Some(sandbox) = Sandbox::open() else { return };
     let registry = sandbox.netns.run(Registry::start).expect("the namespace exists");
-    registry.offer("vault/web", "1", &[Layer::new().file("a", "").end()]);
+    let (digest, _) = registry.offer("vault/web", "1", &[Layer::new().file("a", "").end()]);
     registry.require_auth(Auth::Basic("Basic dTpw".into()));
     let node = sandbox.manager("n1");
     let host = registry.address.to_string();
     let message = "authentication required for the vault";
     let image = format!("{host}/vault/web:1");
     let create = ["service", "create", "-q", "--name", "vault", "--restart-condition", "none", &image];
-    node.rswarm(&create).rejected(3, &["vault", message, &host]);
+    node.rswarm(&create).rejected(1, &["vault", message, &host]);
+    let pinned = format!("{image}@{digest}");
+    let unchecked = [&create[..7], &[pinned.as_str()]].concat();
+    node.rswarm(&unchecked).rejected(3, &["vault", message, &host]);
     let tasks = node.rswarm(&["service", "ps", "--no-trunc", "vault"]).success();
     assert!(tasks.contains("Rejected") && tasks.contains(message), "{tasks}");
     node.rswarm(&["image", "pull", &image])
