@@ -39,6 +39,7 @@ const ALLOWED: &[(&str, &[(&str, &str)])] = &[
         &[
             ("runtime/containers/src/executor/probe.rs", "output_pipe"),
             ("runtime/containers/src/host_path/mount_table.rs", "network_mounts"),
+            ("libs/system/src/selinux.rs", "launcher"),
             ("frontends/docker-api/src/machine.rs", "cgroup_version process_status"),
             ("daemon/agent/src/enter.rs", "create_stdio_pipes"),
             ("daemon/base/src/doctor/cgroups.rs", "missing_controllers_at"),

@@ -56,7 +56,7 @@ fn read(folder: &Path, module: Option<&str>, group: &str, imports: &mut Imports)
         let name = path.file_stem().expect("a name").to_string_lossy().into_owned();
         if path.is_dir() && name != "tests" {
             read(&path, Some(module.unwrap_or(&name)), group, imports);
-        } else if !["lib", "main", "tests", "testing"].contains(&name.as_str()) {
+        } else if !["lib", "main", "tests", "testing"].contains(&name.as_str()) && !name.ends_with("_tests") {
             let of = module.unwrap_or(&name).to_owned();
             let source = fs::read_to_string(&path).expect("a source");
             let mut found = imported(&without_group(&source, group));

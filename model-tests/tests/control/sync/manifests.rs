@@ -146,8 +146,10 @@ impl Repository {
     }
 
     fn objects(&self) -> String {
-        let references: Vec<_> =
-            self.ops.world.state.manifests().map(|manifest| manifest.reference()).collect();
+        let manifests = self.ops.world.state.manifests();
+        let objects =
+            manifests.filter(|manifest| manifest.kind != rswarm_control::model::Manifest::DELETED_WORKLOAD);
+        let references: Vec<_> = objects.map(|manifest| manifest.reference()).collect();
         references.join(" ")
     }
 
