@@ -3,10 +3,13 @@
 //! The conventions that a page must follow are described under "The manual" in `docs/testing.md`.
 
 use std::fs;
+use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::path::{Path, PathBuf};
-use std::thread;
+use std::sync::Mutex;
+use std::{iter, thread};
 
 use anyhow::{Context as _, Result, bail, ensure};
+use rswarm_chaos::git_server::GitServer;
 
 use crate::cluster::{Cluster, eventually, unjoined_nodes};
 
@@ -14,6 +17,10 @@ use crate::cluster::{Cluster, eventually, unjoined_nodes};
 const SKIP_MARKERS: [&str; 3] = ["# Needs a real server", "# Needs a registry", "# Needs Docker"];
 /// Guides that change nodes or need a healthy cluster. They run in turn, after the others have run concurrently.
 const EXCLUSIVE: [&str; 2] = ["maintenance.md", "production.md"];
+/// How many guides run at once. With more, debug daemons miss their deadlines on a small machine.
+const READERS: usize = 4;
+/// How a page names a git repository, for which the test starts a server.
+const REPOSITORY: &str = "https://git.example.org/ops/stacks.git --token-file token";
 /// Read-only commands, which are retried until the cluster has caught up.
 const READ_ONLY_COMMANDS: [&str; 6] = ["curl", "logs", "ls", "ps", "status", "why"];
 /// How the pages abbreviate a join token.
@@ -42,9 +49,11 @@ fn the_tutorial_and_the_guides_work_as_written() {
         fs::write(cluster.lab.directory().join("ssh"), SSH)?;
         run(cluster, "n1", cluster.lab.directory(), "install -D ssh laptop/ssh", &[])?;
         run_page(cluster, "tutorial.md")?;
+        let unread = Mutex::new(concurrent.clone());
+        let next_page = || unread.lock().expect("no reader panics with the lock").pop();
+        let read = || iter::from_fn(next_page).try_for_each(|page| run_page(cluster, page));
         thread::scope(|scope| {
-            let readers: Vec<_> =
-                concurrent.iter().map(|page| scope.spawn(move || run_page(cluster, page))).collect();
+            let readers: Vec<_> = (0..READERS).map(|_| scope.spawn(read)).collect();
             readers.into_iter().try_for_each(|reader| reader.join().expect("a page causes no panic"))
         })?;
         exclusive.iter().try_for_each(|page| run_page(cluster, page))
@@ -109,7 +118,18 @@ fn run_page(cluster: &Cluster, page: &str) -> Result<()> {
     fs::create_dir_all(&directory)?;
     let first = cluster.address("n1")?.to_string();
     let mut token = String::new();
-    for step in steps(&fs::read_to_string(docs().join(page))?).with_context(|| format!("docs/{page}"))? {
+    let mut text = fs::read_to_string(docs().join(page))?;
+    let mut _server = None;
+    if text.contains(REPOSITORY) {
+        if !GitServer::is_available() {
+            rswarm_testing::skip_missing_program!("docs/{page} needs git");
+            return Ok(());
+        }
+        let server = serve_repository(cluster)?;
+        text = text.replace(REPOSITORY, &format!("{} --insecure --name stacks", server.url()));
+        _server = Some(server);
+    }
+    for step in steps(&text).with_context(|| format!("docs/{page}"))? {
         match step {
             Step::File { name, text } => fs::write(directory.join(name), text)?,
             Step::Command { node, line, output } => {
@@ -131,6 +151,15 @@ fn run_page(cluster: &Cluster, page: &str) -> Result<()> {
         }
     }
     Ok(())
+}
+
+/// Serves a repository with one stack, on this machine's address in the lab's network.
+fn serve_repository(cluster: &Cluster) -> Result<GitServer> {
+    let route = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
+    route.connect((cluster.address("n1")?, 80))?;
+    let server = GitServer::serve(TcpListener::bind((route.local_addr()?.ip(), 0))?)?;
+    server.commit(&[("synced/compose.yaml", "services:\n  web:\n    image: rswarm/demo\n")])?;
+    Ok(server)
 }
 
 /// Runs a command, which must print every line that the page shows, and fail only if the page shows an error.

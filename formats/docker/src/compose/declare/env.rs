@@ -8,7 +8,11 @@ use std::collections::BTreeMap;
 
 pub(super) const KEYS: &[Key<Draft>] = &[
     ("env_file", Applied(handled_elsewhere), "with `required` and `format: raw`"),
-    ("environment", Applied(handled_elsewhere), "values are used exactly as written"),
+    (
+        "environment",
+        Applied(handled_elsewhere),
+        "YAML does not reinterpret values; templates such as `{{.Task.Slot}}` are filled in",
+    ),
     ("label_file", Applied(parse_label_file), ""),
 ];
 
