@@ -78,6 +78,13 @@ install_files() {
     done <"$work/list"
 }
 
+# A new file inherits its directory's SELinux label, with which systemd may not read the unit.
+restore_labels() {
+    restorecon=$(PATH=$PATH:/usr/sbin:/sbin command -v restorecon) || return 0
+    "$restorecon" -R "$root/usr/local/bin/rswarm" "$root/usr/local/lib/systemd" ||
+        echo "install.sh: warning: cannot restore the SELinux labels of the installed files" >&2
+}
+
 # On RHEL and its relatives, sudo does not search /usr/local/bin.
 link_for_sudo() {
     search_path=$(cat "$root/etc/sudoers" "$root"/etc/sudoers.d/* 2>/dev/null |
@@ -120,6 +127,7 @@ main() {
     trap 'exit 1' HUP INT TERM
     download
     install_files
+    restore_labels
     link_for_sudo
     echo "Installed ${tarball%.tar.gz} as $root/usr/local/bin/rswarm."
 

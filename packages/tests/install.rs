@@ -132,6 +132,21 @@ fn it_installs_nothing_from_a_release_that_it_cannot_verify() {
 }
 
 #[test]
+fn the_binary_and_the_unit_get_their_selinux_labels() {
+    let fixture = Fixture::new();
+    let programs = TempDir::new().unwrap();
+    symlink("/bin/echo", programs.path().join("restorecon")).unwrap();
+    let path = format!("{}:{}", programs.path().display(), std::env::var("PATH").unwrap());
+    let mut script = Command::new("sh");
+    script.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/install.sh")).arg("--root").arg(fixture.root.path());
+    let output = script.arg(fixture.release.path()).env("PATH", path).output().unwrap();
+
+    let root = fixture.root.path().display();
+    let arguments = format!("-R {root}/usr/local/bin/rswarm {root}/usr/local/lib/systemd\n");
+    assert!(String::from_utf8_lossy(&output.stdout).starts_with(&arguments), "{output:?}");
+}
+
+#[test]
 fn sudo_finds_the_binary() {
     for (sudoers, needs_link) in [
         ("Defaults    secure_path = /sbin:/bin:/usr/sbin:/usr/bin\n", true),
