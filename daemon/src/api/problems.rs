@@ -54,7 +54,7 @@ pub(super) fn all_problems(
                 .and_then(|cluster| certificate_expiry_problem(Subject::Cluster, &cluster.ca_cert_pem)),
         );
         let (usable, unusable) = rswarm_base::host_certificates::load_all(state);
-        problems.extend(problems::user_certificate_problems(&usable, clock::now()));
+        problems.extend(problems::user_certificate_problems(state, &usable, clock::now()));
         problems.extend(
             unusable.iter().map(|(secret, reason)| problems::unusable_certificate_problem(secret, reason)),
         );

@@ -55,15 +55,25 @@ pub fn expiry_problem(subject: Subject, valid: &Range<u64>, now: Timestamp) -> O
 const USER_CERT_WARNING_SECS_MAX: u64 = 30 * 24 * 3600;
 
 /// Reports expiring user-provided certificates, unless all their hosts are covered by certificates that expire later.
-pub fn user_certificate_problems(certificates: &[ParsedCertificate], now: Timestamp) -> Vec<Problem> {
+/// One from the internal CA is no successor, because clients that trust the user's CA reject it.
+pub fn user_certificate_problems(
+    state: &State,
+    certificates: &[ParsedCertificate],
+    now: Timestamp,
+) -> Vec<Problem> {
+    let is_internal = |certificate: &ParsedCertificate, host: &str| {
+        certificate.is_renewed && issuer_for_host(state, host) == Some(Issuer::Internal)
+    };
     let seconds = now.0 / 1000;
     let problem = |certificate: &ParsedCertificate| {
         let Range { start, end } = certificate.validity;
         let warn_at = end.saturating_sub(
             (end.saturating_sub(start) / 100 * EXPIRY_WARNING_PERCENT).min(USER_CERT_WARNING_SECS_MAX),
         );
-        let has_other =
-            |host| certificates.iter().any(|other| other.validity.end > end && other.hosts.contains(host));
+        let has_other = |host: &String| {
+            let mut later = certificates.iter().filter(|other| other.validity.end > end);
+            later.any(|other| other.hosts.contains(host) && !is_internal(other, host))
+        };
         if certificate.is_renewed || seconds < warn_at || certificate.hosts.iter().all(has_other) {
             return None;
         }

@@ -59,8 +59,9 @@ fn an_expiring_user_certificate_is_reported_unless_it_has_a_successor() {
         certificate("own", &["a.test", "b.test"], 100..200, false),
         certificate("ordered", &["c.test"], 100..200, true),
     ];
+    let mut testbed = Testbed::new();
     let output = |all: &[ParsedCertificate], day: u64| -> Vec<String> {
-        let found = user_certificate_problems(all, Timestamp(day * DAY * 1000)).into_iter();
+        let found = user_certificate_problems(&testbed.state, all, Timestamp(day * DAY * 1000)).into_iter();
         found.map(|problem| format!("{}: {}", problem.severity.word(), problem.message)).collect()
     };
     let message = |severity: &str, state: &str| {
@@ -73,6 +74,14 @@ fn an_expiring_user_certificate_is_reported_unless_it_has_a_successor() {
     assert_eq!(output(&all, 200).len(), 1, "b.test has no other");
     all.push(certificate("rest", &["b.test"], 180..300, true));
     assert_eq!(output(&all, 200), [""; 0]);
+
+    let cluster = testbed.state.cluster().expect("a cluster");
+    let version = cluster.meta.version;
+    let mut settings = cluster.settings.clone();
+    settings.http.internal_ca = Some(crate::model::InternalCa::Fallback);
+    testbed.commit(vec![crate::Change::SetSettings { version, settings }]).expect("the current version");
+    let found = user_certificate_problems(&testbed.state, &all, Timestamp(200 * DAY * 1000));
+    assert_eq!(found.len(), 1, "the internal CA's certificate for b.test is no successor");
 }
 
 #[test]
