@@ -177,6 +177,31 @@ pub fn resolve_image(
     })
 }
 
+/// Like [`resolve_image`], for a service that may already run `current` under this name. Without the registry's word,
+/// only an image that a user has built or loaded replaces it, because a pulled copy may be the older one.
+///
+/// # Errors
+/// As [`resolve_image`].
+pub fn resolve_update(
+    name: &str,
+    response: RegistryResponse,
+    local_images: Vec<LocalImage>,
+    current: Option<PinnedImage>,
+) -> Result<ImageChoice, LookupFailure> {
+    let (RegistryResponse::Failed(failure), Some(current)) = (response.clone(), current) else {
+        return resolve_image(name, response, local_images);
+    };
+    let choice = resolve_image(name, response, local_images.clone())?;
+    let is_original = local_images.iter().any(|local| local.is_original && local.image == choice.image);
+    if is_original || choice.image.digest == current.digest {
+        return Ok(choice);
+    }
+    let warning = format!(
+        "{name} may be outdated: its tag could not be checked, so the service keeps its image ({failure})"
+    );
+    Ok(ImageChoice { image: current, source: "as before".into(), warnings: vec![warning] })
+}
+
 /// Shortens a digest for display.
 pub fn short_digest(digest: &str) -> &str {
     digest.get(.."sha256:".len() + 12).unwrap_or(digest)
@@ -403,5 +428,31 @@ mod tests {
                 .collect::<String>()
         };
         assert_eq!([digests(true), digests(false)], ["13245", "1345"]);
+    }
+
+    #[test]
+    fn a_pulled_copy_does_not_replace_a_running_image_while_the_registry_fails() {
+        let pinned = |digest: &str| PinnedImage { digest: digest.into(), platforms: Vec::new() };
+        let failed =
+            RegistryResponse::Failed(LookupFailure { kind: FailureKind::RateLimited, message: "429".into() });
+        let confirmed = RegistryResponse::Has { image: pinned("confirmed"), host: "r.test".into() };
+        for (response, is_original, current, expected) in [
+            (&failed, false, Some("running"), "running"),
+            (&failed, true, Some("running"), "local"),
+            (&failed, false, None, "local"),
+            (&confirmed, false, Some("running"), "confirmed"),
+        ] {
+            let local = LocalImage {
+                manager: "n1".into(),
+                image: pinned("local"),
+                is_request_origin: true,
+                is_user_supplied: true,
+                is_original,
+            };
+            let choice =
+                resolve_update("r.test/web", response.clone(), vec![local], current.map(pinned)).unwrap();
+            assert_eq!(choice.image.digest, expected);
+            assert_eq!(choice.warnings.is_empty(), *response == confirmed);
+        }
     }
 }

@@ -12,7 +12,7 @@ use rswarm_control::model::{
 };
 use rswarm_control::rules::access::Action;
 use rswarm_control::rules::images::{
-    FailureKind, ImageChoice, LookupFailure, RegistryResponse, resolve_image,
+    FailureKind, ImageChoice, LookupFailure, PinnedImage, RegistryResponse, resolve_update,
 };
 use rswarm_control::state::State;
 use rswarm_control::{admission::image_access, reconcile::namespaces};
@@ -144,7 +144,14 @@ impl Control {
             }
             let choice = match self.find_requested(lookup, &container.image, requested).await {
                 Some(choice) => Ok(choice),
-                None => self.choose_image(lookup, container, &reference).await,
+                None => {
+                    let digest = previous.and_then(|previous| previous.image_digest.clone());
+                    let current = digest.zip(before).map(|(digest, before)| PinnedImage {
+                        digest,
+                        platforms: before.task.placement.platforms.clone(),
+                    });
+                    self.choose_image(lookup, container, &reference, current).await
+                }
             };
             match choice {
                 Ok(ImageChoice { image, source, warnings }) => {
@@ -221,7 +228,7 @@ impl Control {
         let state = self.cluster()?.unrestricted().state();
         namespaces::check_image(&state, namespace.unwrap_or(DEFAULT_NAMESPACE), name).map_err(rejected)?;
         let lookup = ImageLookup { origin_node, namespace, includes_private: true };
-        let choice = self.choose_image(lookup, &ContainerSpec::new(name), &reference).await;
+        let choice = self.choose_image(lookup, &ContainerSpec::new(name), &reference, None).await;
         Ok(super::registries::encode_response(match choice {
             Ok(choice) => RegistryResponse::Has { image: choice.image, host: String::new() },
             Err(failure) => RegistryResponse::Failed(failure),
@@ -252,7 +259,7 @@ impl Control {
         let reference = container.image.parse::<Reference>().ok()?;
         let lookup =
             ImageLookup { origin_node: &own_id, namespace: Some(namespace), includes_private: false };
-        Some(self.choose_image(lookup, container, &reference).await.ok()?.image.digest)
+        Some(self.choose_image(lookup, container, &reference, None).await.ok()?.image.digest)
     }
 
     /// Whether `lookup` excludes private images, and the managers have `reference` only as a private image.
@@ -334,13 +341,14 @@ impl Control {
         lookup: ImageLookup<'_>,
         container: &ContainerSpec,
         reference: &Reference,
+        current: Option<PinnedImage>,
     ) -> Result<ImageChoice, LookupFailure> {
         let managers = self.ready_managers();
         let local_images =
             managers.iter().map(|manager| self.find_local_image(lookup, manager, &container.image));
         let (response, local_images) =
             tokio::join!(self.query_registry_via_nodes(lookup, &managers, reference), join_all(local_images));
-        resolve_image(&container.image, response, local_images.into_iter().flatten().collect())
+        resolve_update(&container.image, response, local_images.into_iter().flatten().collect(), current)
     }
 }
 

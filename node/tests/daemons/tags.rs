@@ -225,6 +225,28 @@ fn a_deployment_says_why_it_could_not_check_its_tag_and_a_misspelled_name_is_rej
 }
 
 #[test]
+fn a_deployment_during_a_registrys_outage_does_not_return_to_a_pulled_copy() {
+    let Some(sandbox) = Sandbox::open() else { return };
+    let node = sandbox.manager("n1");
+    let registry = sandbox.netns.run(|| Registry::imitate(Profile::Ghcr)).expect("the namespace exists");
+    let name = format!("{}/app:latest", registry.address);
+    registry.offer("app", "latest", &layers("old"));
+    node.rswarm(&["login", "-u", "u", "-p", "p", &registry.address.to_string()]).success();
+    node.rswarm(&["image", "pull", &name]).success();
+    let (new, _) = registry.offer("app", "latest", &layers("new"));
+    let file = sandbox.path("compose.yaml").display().to_string();
+    fs::write(&file, format!("services:\n  app:\n    image: {name}\n    deploy: {{replicas: 0}}\n"))
+        .expect("a file");
+    let deploy = || node.rswarm(&["stack", "deploy", "-c", &file, "shop"]);
+    deploy().success();
+
+    registry.state.lock().unwrap().outage = Some(Cause::RateLimit);
+    let repeated = deploy();
+    assert!(repeated.code == 0 && repeated.err.contains("keeps its image"), "{repeated}");
+    assert_eq!(service_digest(&node, "shop_app"), new.to_string());
+}
+
+#[test]
 fn a_denied_image_is_accepted_if_a_worker_has_a_login_or_the_image() {
     let Some(sandbox) = Sandbox::open() else { return };
     let registry = sandbox.netns.run(|| Registry::imitate(Profile::Ghcr)).expect("the namespace exists");
