@@ -210,11 +210,14 @@ fn sync_small_tree(root: &Path) -> io::Result<bool> {
 pub(super) fn tree_bytes(root: &Path) -> u64 {
     use std::os::unix::fs::MetadataExt as _;
     let mut waiting = vec![root.to_path_buf()];
+    let mut linked_inodes = std::collections::BTreeSet::new();
     let mut bytes = 0_u64;
     while let Some(directory) = waiting.pop() {
         for entry in fs::read_dir(&directory).into_iter().flatten().flatten() {
             let Ok(metadata) = entry.metadata() else { continue };
-            bytes += metadata.blocks() * 512;
+            if metadata.is_dir() || metadata.nlink() == 1 || linked_inodes.insert(metadata.ino()) {
+                bytes += metadata.blocks() * 512;
+            }
             if metadata.is_dir() {
                 waiting.push(entry.path());
             }
@@ -276,4 +279,19 @@ fn remove_tree(path: &Path) -> io::Result<()> {
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_with_several_links_counts_once() {
+        let directory = tempfile::tempdir().unwrap();
+        fs::write(directory.path().join("busybox"), [1; 100_000]).unwrap();
+        let size = tree_bytes(directory.path());
+        fs::hard_link(directory.path().join("busybox"), directory.path().join("sh")).unwrap();
+        assert!(size >= 100_000);
+        assert_eq!(tree_bytes(directory.path()), size);
+    }
 }
