@@ -111,14 +111,12 @@ impl LocalCall {
                 &reference.familiar_string(),
             )
             .map_err(rejected)?;
-            if namespace.is_some() {
-                registries = registry_credentials::with_stored_credentials(
-                    &registries,
-                    reference.registry(),
-                    &state,
-                    namespace,
-                );
-            }
+            registries = registry_credentials::with_stored_credentials(
+                &registries,
+                reference.registry(),
+                &state,
+                namespace,
+            );
         }
         if credentials.is_empty() {
             return Ok(registries);

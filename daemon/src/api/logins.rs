@@ -3,10 +3,10 @@
 //! returns a password.
 
 use super::local_access::LocalCall;
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use hyper_util::rt::TokioIo;
 use rswarm_base::background::spawn_blocking;
-use rswarm_containers::image::normalize_host;
+use rswarm_containers::image::{Credentials, normalize_host};
 use rswarm_control::model::{DEFAULT_NAMESPACE, Identity, qualify};
 use rswarm_control::rules::access::Action;
 use rswarm_control::rules::images::registry_host;
@@ -70,12 +70,25 @@ pub(super) async fn share_credentials(call: &LocalCall, images: &[String]) -> Re
         let settings = call.host().registries.clone();
         let host = registry.clone();
         // Use a blocking thread, because reading the login may run a credential helper.
-        if let Some(credentials) = spawn_blocking(move || settings.stored_login(&host)).await? {
-            store_in_cluster(call, qualify(namespace, &registry), credentials).await?;
-            shared.push(registry);
+        let Some(credentials) = spawn_blocking(move || settings.stored_login(&host)).await? else { continue };
+        let name = qualify(namespace, &registry);
+        // Every node pulls with the cluster's login, and this machine's may have expired.
+        if is_stored(call, &name).await? {
+            let login = Credentials::from_json(&credentials)?;
+            call.host().registries.verify_credentials(&registry, login).await.with_context(|| {
+                format!("the cluster keeps its login for {registry}, because this node's does not work")
+            })?;
         }
+        store_in_cluster(call, name, credentials).await?;
+        shared.push(registry);
     }
     Ok(shared)
+}
+
+async fn is_stored(call: &LocalCall, name: &str) -> Result<bool> {
+    let request = pb::ListContentsRequest { kind: CREDENTIAL_KIND, ..Default::default() };
+    let logins = control_client(call).list_contents(request).await?.into_inner().contents;
+    Ok(logins.iter().any(|login| login.name == name))
 }
 
 async fn store_in_cluster(call: &LocalCall, name: String, credentials: Vec<u8>) -> Result<()> {
@@ -83,8 +96,7 @@ async fn store_in_cluster(call: &LocalCall, name: String, credentials: Vec<u8>) 
     let kind = CREDENTIAL_KIND;
     let added = cluster.add_payload(pb::AddPayloadRequest { bytes: credentials.into() }).await?;
     let payload = added.into_inner().payload;
-    let existing = cluster.list_contents(pb::ListContentsRequest { kind, ..Default::default() }).await?;
-    if existing.into_inner().contents.iter().any(|existing| existing.name == name) {
+    if is_stored(call, &name).await? {
         let request = pb::UpdateContentRequest { kind, content: name, payload, ..Default::default() };
         cluster.update_content(request).await?;
     } else {

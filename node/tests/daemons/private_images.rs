@@ -114,6 +114,29 @@ fn an_editors_image_affects_no_other_namespace_and_no_privileged_service() {
 }
 
 #[test]
+fn an_expired_login_of_a_node_does_not_replace_the_clusters() {
+    let Some(sandbox) = Sandbox::open() else { return };
+    let node = sandbox.manager("n1");
+    let registry = sandbox.netns.run(Registry::start).unwrap();
+    let [admin, ..] = users(&node);
+    let address = registry.address;
+    registry.offer("app", "1", &[Layer::new().file("what", "1").end()]);
+    // u:p, and then u:q
+    registry.require_auth(Auth::Basic("Basic dTpw".into()));
+    admin.run(&format!("login -u u -p p {address}")).success();
+    let file = node.state.join("registry-logins.json");
+    let logins = std::fs::read(&file).unwrap();
+    registry.require_auth(Auth::Basic("Basic dTpx".into()));
+    admin.run(&format!("login --cluster -u u -p q {address}")).success();
+    std::fs::write(&file, logins).unwrap();
+
+    let output = admin.create("app", &format!("--with-registry-auth {address}/app:1"));
+    assert!(output.code == 0 && output.err.contains("the cluster keeps its login"), "{output}");
+    admin.run(&format!("logout {address}")).success();
+    admin.run(&format!("image pull {address}/app:1")).success();
+}
+
+#[test]
 fn a_namespace_uses_only_its_own_logins_and_allowed_registries() {
     let Some(sandbox) = Sandbox::open() else { return };
     let node = sandbox.manager("n1");

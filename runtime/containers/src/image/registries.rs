@@ -109,14 +109,23 @@ impl RegistrySettings {
             return Err(registry_error(&host, "a username (without `:`) and a password are required"));
         }
         let login = Credentials::Basic { username: username.into(), password: password.into() };
-        let remote = RepositoryClient::new(&host, "", "", self, vec![login])?;
+        self.verify_credentials(&host, login).await?;
+        Ok(host)
+    }
+
+    /// Asks a registry whether it accepts credentials.
+    ///
+    /// # Errors
+    /// If it denies them, or does not answer.
+    pub async fn verify_credentials(&self, host: &str, login: Credentials) -> Result<()> {
+        let remote = RepositoryClient::new(host, "", "", self, vec![login])?;
         remote.ping().await.map_err(|error| match error {
             RequestError::Denied { error_message, .. } => {
-                registry_error(&host, &format!("registry error: {error_message}"))
+                registry_error(host, &format!("registry error: {error_message}"))
             }
-            other => registry_error(&host, &other.to_string()),
+            other => registry_error(host, &other.to_string()),
         })?;
-        Ok(host)
+        Ok(())
     }
 
     /// Removes the credentials of [`RegistrySettings::login`]. Returns the registry's name, and whether there were
