@@ -6,6 +6,7 @@ mod canaries;
 mod kubernetes;
 mod per_call;
 mod services;
+mod settings;
 
 pub(super) use kubernetes::ManifestController;
 pub(crate) use kubernetes::NamespaceLocks;
@@ -19,7 +20,6 @@ use super::set;
 use super::watch;
 use super::{local_tasks, pools, rotation, routes};
 use crate::member::Member;
-use rswarm_base::clock;
 use rswarm_base::host::HostServices;
 use rswarm_base::identity::token;
 use rswarm_base::rpc::access::{ConfirmedState, calling_node};
@@ -30,9 +30,7 @@ use rswarm_control::admission::{
     DataPolicy, NetworkSpec, NodeUpdate, Rejection, Request as AdmissionRequest, RequestResult, find_network,
     find_node, find_running_task, find_service, no_such_service_or_task,
 };
-use rswarm_control::model::{
-    Availability, NodeStatus, PlacementStrategy, Role, SecretString, Service, ServiceSpec, local_name,
-};
+use rswarm_control::model::{Availability, NodeStatus, Role, SecretString, Service, ServiceSpec, local_name};
 use rswarm_control::rules::access::{self, Action, Caller, View};
 use rswarm_control::state::{ParseRequestIdError, RequestId, State};
 use rswarm_control::{reconcile::address_pools, reconcile::volumes, report::drain};
@@ -334,26 +332,7 @@ impl pb::control_server::Control for Control {
     ) -> Reply<pb::UpdateClusterResponse> {
         let request_id = request_id(&request)?;
         let request = request.into_inner();
-        let state = self.read_linearizable().await?;
-        let cluster = state.cluster().ok_or_else(|| Status::unavailable("the cluster is not initialized"))?;
-        let mut settings = cluster.settings.clone();
-        if request.placement.is_some() {
-            settings.placement = PlacementStrategy::try_from(request.placement())
-                .map_err(|problem: Problem| Status::invalid_argument(format!("placement: {problem}")))?;
-        }
-        settings.task_history_limit = request.task_history_limit.unwrap_or(settings.task_history_limit);
-        if let Some(on) = request.rebalance_on_return {
-            let now = settings.rebalance_since.unwrap_or(clock::cluster_time_after(state.cluster_time()));
-            settings.rebalance_since = on.then_some(now);
-        }
-        routes::apply_http_settings(&mut settings, &request)?;
-        let settings = pools::apply(settings, request.address_pools.as_ref())?;
-        let (_, state) = self
-            .admit(
-                request_id,
-                AdmissionRequest::UpdateSettings { version: Some(cluster.meta.version), settings },
-            )
-            .await?;
+        let state = self.update_settings(request_id, &request).await?;
         let warning = request.address_pools.and_then(|_| address_pools::default_network_warning(&state));
         Ok(Response::new(pb::UpdateClusterResponse { warnings: warning.into_iter().collect() }))
     }
