@@ -132,6 +132,8 @@ impl ServiceAccess {
 struct ExposedService<'a> {
     service: ServiceId,
     access: &'a ServiceAccess,
+    /// The service's own split, or those of its pool's backends.
+    split: Option<TrafficSplit>,
     /// The network of all backends; 0 if there are none.
     vni: u32,
     backends: Vec<Backend>,
@@ -248,7 +250,7 @@ impl EndpointDirectory {
                 self.nodes.get(&row.node).is_none_or(|node_entry| node_entry.status.is_lost())
             };
             let mut backends: Vec<Backend> = self
-                .listed_backends(&rows, reached, local_node)
+                .listed_backends(&rows, reached, reached.split, local_node)
                 .into_iter()
                 .map(|(_, backend)| backend)
                 .collect();
@@ -299,9 +301,10 @@ impl EndpointDirectory {
         &self,
         rows: &[(NetworkAddress, TaskEntry)],
         access: &ServiceAccess,
+        split: Option<TrafficSplit>,
         local_node: NodeId,
     ) -> Vec<(u32, Backend)> {
-        let Some(split) = access.split.filter(|split| split.percent == 0) else {
+        let Some(split) = split.filter(|split| split.percent == 0) else {
             return self.usable_backends(rows, access.fails_open, local_node);
         };
         let (canary, stable): (Vec<_>, Vec<_>) =
@@ -364,11 +367,15 @@ impl EndpointDirectory {
         let rows_by_service = group_by_service(section);
         let reached = |(service, access): (&ServiceId, &'a ServiceAccess)| {
             let service_rows = rows_by_service.get(service).map_or(&[][..], Vec::as_slice);
+            let mut split = access.split;
             let (rows, subsets) = match pools::backend_tasks(section, &rows_by_service, access) {
-                Some((rows, subsets)) => (Cow::Owned(rows), subsets),
+                Some((mut rows, subsets)) => {
+                    split = pools::merge_splits(section, &mut rows);
+                    (Cow::Owned(rows), subsets)
+                }
                 None => (Cow::Borrowed(service_rows), subsets::by_address(&access.subsets, service_rows)),
             };
-            let usable = self.listed_backends(&rows, access, local_node);
+            let usable = self.listed_backends(&rows, access, split, local_node);
             let exposing = rows.iter().filter(|(_, row)| row.exposed_port != 0);
             let exposed_ports = exposing.map(|((_, address), row)| (*address, row.exposed_port)).collect();
             // The entry has a single VNI, so keep only the backends on the first backend's network.
@@ -377,6 +384,7 @@ impl EndpointDirectory {
             ExposedService {
                 service: *service,
                 access,
+                split,
                 vni,
                 backends: backends.collect(),
                 exposed_ports,
@@ -400,7 +408,7 @@ impl EndpointDirectory {
 
 fn published_ports(reached: &[ExposedService<'_>], local_node: NodeId) -> Vec<PublishedPort> {
     let mut ports = Vec::new();
-    for ExposedService { service, access, vni, backends, subsets, .. } in reached {
+    for ExposedService { service, access, split, vni, backends, subsets, .. } in reached {
         for (index, port) in access.ports.iter().chain(&access.bound_ports).enumerate() {
             let target = |backend: &Backend| {
                 let subset_target =
@@ -430,7 +438,7 @@ fn published_ports(reached: &[ExposedService<'_>], local_node: NodeId) -> Vec<Pu
                 vni: *vni,
                 backends,
                 host_ip: port.host_ip,
-                split: access.split,
+                split: *split,
             });
         }
     }
@@ -444,7 +452,7 @@ fn routed_services(reached: &[ExposedService<'_>]) -> Vec<RoutedService> {
             |backend: &Backend| exposed.exposed_ports.get(&backend.address).copied().unwrap_or_default();
         // Prefer the exposed port of the stable tasks, so that a canary whose image exposes a different port does not
         // take all requests.
-        let canary = exposed.access.split.filter(|split| split.percent < 100).map(|split| split.spec_version);
+        let canary = exposed.split.filter(|split| split.percent < 100).map(|split| split.spec_version);
         let newest = exposed
             .backends
             .iter()
@@ -470,7 +478,7 @@ fn routed_services(reached: &[ExposedService<'_>]) -> Vec<RoutedService> {
             exposed_port,
             vni: exposed.vni,
             backends,
-            split: exposed.access.split,
+            split: exposed.split,
             is_autoscaled: exposed.access.is_autoscaled,
             wake_timeout: exposed.access.wake_timeout,
         }

@@ -88,6 +88,33 @@ fn a_side_without_a_share_only_keeps_its_connections() {
 }
 
 #[test]
+fn a_pool_gives_a_canary_its_weight_of_its_own_services_share() {
+    let (mut testbed, _) = cluster();
+    let [web, _] = ["web", "api"].map(|name| {
+        let mut spec = spec(name, 2);
+        spec.endpoint.ports.push(port(None, 80, PortMode::Ingress));
+        testbed.service(spec)
+    });
+    testbed.settle();
+    let mut directory = EndpointDirectory::default();
+    directory.apply_delta(full_snapshot(&testbed.state, DirectoryPart::Published)).expect("a snapshot");
+    let section = directory.sections.get_mut(&DirectoryPart::Published).expect("it was added");
+    section.tasks.values_mut().find(|task| task.service == web).expect("it has two").spec_version = 2;
+
+    // The other task of `web` is one of three that are no canary.
+    for (weight, expected) in [(0, (0, 2)), (30, (10, 2)), (100, (0, 1))] {
+        section.services.get_mut(&web).expect("it has a port").split =
+            Some(TrafficSplit { spec_version: 2, percent: weight });
+        let mut tasks = Vec::from_iter(section.tasks.clone());
+        let split = super::pools::merge_splits(section, &mut tasks).expect("a backend has one");
+        let marked = tasks.iter().filter(|(_, task)| task.spec_version == split.spec_version);
+        let originals = Vec::from_iter(marked.map(|(address, _)| section.tasks[address]));
+        assert_eq!(Vec::from_iter(originals.iter().map(|task| task.service)), [web]);
+        assert_eq!((split.percent, originals[0].spec_version), expected);
+    }
+}
+
+#[test]
 fn an_ordered_slot_keeps_its_address_and_resolves_before_it_runs() {
     let (mut testbed, node) = cluster();
     let settings = Settings { task_history_limit: 0, ..Default::default() };

@@ -1,14 +1,24 @@
 //! Resolves [pools](PoolRole): a frontend's virtual IP, published ports and routes lead to its backends' tasks.
 
-use super::directory::{NetworkAddress, Section, ServiceAccess, TaskEntry};
+use super::directory::{NetworkAddress, Section, ServiceAccess, TaskEntry, TrafficState};
 use super::{NamedEntry, ServiceEntry};
 use crate::ids::ServiceId;
-use crate::model::{NamedEndpoint, PoolRole, Protocol, TaskSubset, namespace_of, same_namespace};
+use crate::model::{
+    NamedEndpoint, PoolRole, Protocol, TaskSubset, TrafficSplit, namespace_of, same_namespace,
+};
 use std::borrow::Cow;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 type TaskEntries = Vec<(NetworkAddress, TaskEntry)>;
+
+/// The spec version that a frontend gives to standby tasks. Real ones collide between backends.
+const STANDBY_VERSION: u64 = u64::MAX;
+
+/// The spec version under which a frontend lists a backend's canary, and gateways report its requests.
+pub(crate) fn pooled_version(backend: ServiceId, spec_version: u64) -> u64 {
+    (backend.0 ^ spec_version) | (1 << 63)
+}
 
 /// The endpoint that makes a service the frontend of a pool.
 pub fn find_frontend(entries: &[NamedEntry]) -> Option<&NamedEntry> {
@@ -66,4 +76,42 @@ pub(super) fn backend_tasks<'a>(
     }
     tasks.sort_by_key(|(key, _)| *key);
     Some((tasks, subsets))
+}
+
+/// Turns the traffic splits of a pool's backends into one, and marks its side in `tasks`. It sets apart all standby tasks,
+/// or else the first canary. Any other canary gets the share of its tasks.
+pub(super) fn merge_splits(section: &Section, tasks: &mut TaskEntries) -> Option<TrafficSplit> {
+    let split_of = |task: &TaskEntry| section.services.get(&task.service)?.split;
+    let is_canary =
+        |task: &TaskEntry| split_of(task).is_some_and(|split| split.spec_version == task.spec_version);
+    let serving =
+        tasks.iter().map(|(_, task)| *task).filter(|task| task.traffic_state == TrafficState::Serving);
+    let serving = Vec::from_iter(serving);
+    let with_canary =
+        BTreeSet::from_iter(serving.iter().filter(|task| is_canary(task)).map(|task| task.service));
+    let is_standby = |task: &TaskEntry| match split_of(task).map(|split| split.percent) {
+        Some(0) => is_canary(task),
+        Some(100..) => !is_canary(task) && with_canary.contains(&task.service),
+        _ => false,
+    };
+    if serving.iter().any(is_standby) {
+        mark(tasks, is_standby, STANDBY_VERSION);
+        return Some(TrafficSplit { spec_version: STANDBY_VERSION, percent: 0 });
+    }
+
+    let mut splits = with_canary.iter().filter_map(|id| Some((*id, section.services.get(id)?.split?)));
+    let (backend, split) = splits.find(|(_, split)| split.percent < 100)?;
+    let is_selected = |task: &TaskEntry| task.service == backend && is_canary(task);
+    let others = Vec::from_iter(serving.iter().filter(|task| !is_selected(task)));
+    let stable = others.iter().filter(|task| task.service == backend).count();
+    let percent = (stable * usize::from(split.percent)).div_ceil(others.len().max(1)).clamp(1, 99);
+    let spec_version = pooled_version(backend, split.spec_version);
+    mark(tasks, is_selected, spec_version);
+    Some(TrafficSplit { spec_version, percent: percent as u8 })
+}
+
+fn mark(tasks: &mut TaskEntries, is_selected: impl Fn(&TaskEntry) -> bool, spec_version: u64) {
+    for (_, task) in tasks.iter_mut().filter(|(_, task)| is_selected(task)) {
+        task.spec_version = spec_version;
+    }
 }

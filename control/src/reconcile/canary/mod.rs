@@ -3,7 +3,8 @@
 
 pub mod analysis;
 
-use crate::model::{Canary, CanaryPhase, NodeStatus, Service, Task};
+use crate::dispatch::endpoints::pooled_version;
+use crate::model::{Canary, CanaryPhase, NodeStatus, Service, Task, same_namespace};
 use crate::reconcile::orchestrator::canary::{phase_change, promotion, ready_count, rollback, serving_tasks};
 use crate::reconcile::orchestrator::{desired_task_count, format_seconds};
 use crate::rules::http;
@@ -56,7 +57,7 @@ pub fn describe(
 pub(crate) fn warnings(state: &State, service: &Service) -> Vec<String> {
     let (Some(canary), name) = (service.active_canary(), &service.spec.name) else { return Vec::new() };
     let mut warnings = Vec::new();
-    if !has_routes(state, service) {
+    if routed_service(state, service).is_none() {
         warnings.push(format!("{name} has no HTTP routes, so its canary is judged on task health alone"));
     }
     let slots = desired_task_count(state, service);
@@ -114,8 +115,24 @@ fn evidence(
     canary: Canary,
     now: Timestamp,
 ) -> Option<Evidence> {
-    (canary.config.weight > 0 && has_routes(state, service))
-        .then(|| Evidence::gather(reports, state, service.id, service.spec_version, now))
+    let routed = routed_service(state, service).filter(|_| canary.config.weight > 0)?;
+    let version = if routed.id == service.id {
+        service.spec_version
+    } else {
+        pooled_version(service.id, service.spec_version)
+    };
+    Some(Evidence::gather(reports, state, routed.id, version, now))
+}
+
+/// The service whose HTTP routes lead to a canary: its own, or else the frontend of one of its pools.
+fn routed_service<'a>(state: &'a State, service: &'a Service) -> Option<&'a Service> {
+    let is_frontend = |other: &&Service| {
+        let pool =
+            other.spec.endpoint.frontend().and_then(|pool| service.spec.endpoint.find_named(pool.name()));
+        pool.is_some() && same_namespace(&other.spec.name, &service.spec.name)
+    };
+    let frontends = state.services().map(AsRef::as_ref).filter(is_frontend);
+    [service].into_iter().chain(frontends).find(|candidate| has_routes(state, candidate))
 }
 
 fn has_routes(state: &State, service: &Service) -> bool {
