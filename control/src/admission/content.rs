@@ -6,7 +6,7 @@ use super::{
 use crate::ids::{ContentId, PayloadId};
 use crate::model::{
     Content, ContentFile, ContentKind, ContentSpec, ContentVersion, HttpReference, Labels, Meta, Payload,
-    RedactedBytes, Service, ServiceSpec, local_name, namespace_of,
+    RedactedBytes, Service, ServiceSpec, UpdateState, UpdateStatus, local_name, namespace_of,
 };
 use crate::reconcile::orchestrator::one_shot;
 use crate::rules::lookup::find_content;
@@ -153,6 +153,39 @@ pub(super) fn mark_rotation(state: &State, changes: &mut [Change]) {
     if let Some(Change::UpdateContent { payload: Some(_), is_rotation, .. }) = changes.first_mut() {
         *is_rotation = state.stores_history();
     }
+}
+
+/// The changes that pause again each update to a new version that the `rotation` of a secret or config would resume.
+/// Workloads roll on, as in Kubernetes.
+pub(super) fn keep_updates_paused(
+    state: &State,
+    rotation: &[Change],
+    now: Timestamp,
+) -> Result<Vec<Change>, Rejection> {
+    let mut pauses = Vec::new();
+    for change in rotation {
+        let Change::UpdateService { service, .. } = change else { continue };
+        let Some(old) = state.service(*service).filter(|old| !old.has_manifest()) else { continue };
+        let Some(status) = old.update_status.as_ref().filter(|status| status.state == UpdateState::Paused)
+        else {
+            continue;
+        };
+        let served = history::fallback_revision(old).and_then(|revision| revision.record);
+        if served.is_none_or(|served| served.version == old.current_record().version) {
+            continue;
+        }
+        let rotated = state.after(rotation, now)?;
+        let Some(new) = rotated.service(*service).filter(|new| new.canary().is_none()) else { continue };
+        if new.update_status.as_ref().is_some_and(|status| status.state == UpdateState::Updating) {
+            pauses.push(Change::SetUpdateStatus {
+                service: *service,
+                spec_version: new.spec_version,
+                was: UpdateState::Updating,
+                status: UpdateStatus { canary: None, ..status.clone() },
+            });
+        }
+    }
+    Ok(pauses)
 }
 
 /// Gives the next run of a one-shot service the secrets and configs that were rotated since its last one.

@@ -373,6 +373,7 @@ fn dispatch_request(
             let (mut changes, response) =
                 content::update(state, *kind, content, *version, labels.as_ref(), *payload)?;
             content::mark_rotation(state, &mut changes);
+            changes.extend(content::keep_updates_paused(state, &changes, now)?);
             Ok((changes, response))
         }
         Request::RemoveContent { kind, content } => content::remove(state, *kind, content),

@@ -87,7 +87,7 @@ declare! {
 
 impl Service {
     /// Whether a Kubernetes manifest declares the service.
-    pub(crate) fn has_manifest(&self) -> bool {
+    pub fn has_manifest(&self) -> bool {
         self.declaration.as_ref().is_some_and(|declaration| declaration.source_kind().is_kubernetes())
     }
 

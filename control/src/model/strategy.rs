@@ -232,8 +232,18 @@ impl Service {
         if spec_version == self.spec_version {
             return Some(&self.spec);
         }
-        self.stable().filter(|it| it.spec_version == spec_version)?;
-        Some(&self.stable_revision()?.spec)
+        Some(&self.revision_for_version(spec_version)?.spec)
+    }
+
+    /// The earlier revision from which tasks with this spec version can be created. Below feature level 8, which records
+    /// the spec version of each, that is only the stable one.
+    pub(crate) fn revision_for_version(&self, spec_version: u64) -> Option<&Revision> {
+        if self.stable().is_some_and(|stable| stable.spec_version == spec_version) {
+            return self.stable_revision();
+        }
+        let has_version =
+            |revision: &&Revision| revision.record.is_some_and(|record| record.spec_version == spec_version);
+        self.previous.iter().rfind(has_version)
     }
 
     /// The service as it would be with the task spec of its stable revision.

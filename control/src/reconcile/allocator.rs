@@ -4,9 +4,11 @@
 //! leader's reconcile pass. A task's addresses are released when its terminal state is applied.
 
 pub(crate) mod cluster_ips;
+mod reclaim;
 mod search;
 mod slots;
 
+use self::reclaim::Reclaimer;
 use self::search::AddressSearch;
 use self::slots::SlotAddresses;
 use crate::ids::{NetworkId, ServiceId};
@@ -51,12 +53,20 @@ pub(crate) fn allocate(builder: &mut PlanBuilder, awaits_restart: fn(&State, &Ta
     let mut backlogs = BTreeMap::<ServiceId, usize>::new();
     new.iter().for_each(|task| *backlogs.entry(task.service).or_default() += 1);
     new.sort_by_cached_key(|task| backlogs[&task.service]);
-    let allocate_task = |builder: &mut PlanBuilder, search: &mut AddressSearch, task: &Arc<Task>| {
+    let mut reclaimer = Reclaimer::default();
+    let mut allocate_task = |builder: &mut PlanBuilder, search: &mut AddressSearch, task: &Arc<Task>| {
         let mut fixed = slots.inherited_by(builder.state(), task);
         fixed.retain(|_, address| !requested.contains(address));
         fixed.extend(&task.spec.addresses);
         reclaim_static_addresses(builder, task, &fixed);
-        match allocate_addresses(builder.state(), task, &fixed, search) {
+        let mut allocated = allocate_addresses(builder.state(), task, &fixed, search);
+        if allocated.is_err()
+            && fixed.is_empty()
+            && let Some(taken) = reclaimer.take_for(builder, task, search.reserved())
+        {
+            allocated = allocate_addresses(builder.state(), task, &taken, search);
+        }
+        match allocated {
             Ok(addresses) => builder.propose(Change::Allocate { task: task.id, addresses }),
             Err(note) => builder.record_pending_reason(task, &note, Some(PendingReason::Other)),
         }

@@ -1,7 +1,9 @@
 //! The progress of a service toward its spec, for clients that wait for it to converge.
 
 use crate::ids::{NodeId, ServiceId, TaskId};
-use crate::model::{Availability, Desired, Node, NodeStatus, Observed, RevisionOutcome, Service, Slot, Task};
+use crate::model::{
+    Availability, Desired, Mode, Node, NodeStatus, Observed, RevisionOutcome, Service, Slot, Task, matching,
+};
 use crate::reconcile::orchestrator::{
     self, format_seconds, is_current_or_unreplaceable, is_done, open_slots, runs_spec_of, will_not_restart,
 };
@@ -12,6 +14,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 pub use crate::reconcile::orchestrator::failed_attempt_count;
+
+/// What users are told about a service that [lacks available nodes](lacks_available_nodes).
+pub(crate) const NO_AVAILABLE_NODES: &str =
+    "no task runs, because the nodes that it can run on are drained, paused or down";
 
 /// The progress of a service.
 #[derive(Clone, Debug, PartialEq)]
@@ -289,6 +295,20 @@ pub(crate) fn paused_nodes_warning(state: &State, id: ServiceId) -> Option<Strin
             "{name} is not updated on paused nodes ({nodes}) until you run `rswarm node uncordon` for them"
         )
     })
+}
+
+/// Whether a global service runs nowhere because of maintenance. One that matches no node at all is not expected to run.
+pub(crate) fn lacks_available_nodes(state: &State, service: &Service) -> bool {
+    let placement = &service.spec.task.placement;
+    let is_displaced_from = |node: &Arc<Node>| {
+        node.availability != Availability::Active
+            && matching::may_stay_on_node(placement, node)
+            && matching::supports_node_platform(placement, node)
+    };
+    service.spec.mode == Mode::Global
+        && !service.is_stopped()
+        && state.nodes().any(is_displaced_from)
+        && desired_task_count(state, service) == 0
 }
 
 /// Whether all tasks of a removed service are gone. Tasks on lost nodes are ignored; they stop when their node returns.

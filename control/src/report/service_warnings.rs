@@ -26,6 +26,7 @@ fn all_warnings(state: &State, service: ServiceId, route_warnings: Vec<String>) 
     let mut warnings = writers::shared_write_warnings(state, service);
     warnings.extend(volumes::volume_warnings(state, service));
     warnings.extend(unschedulable::global_service_reasons(state, service));
+    warnings.extend(unschedulable::platform_warning(state, service));
     warnings.extend(host_network::unserved_ports_warning(state, service));
     warnings.extend(api_programs::missing_role_warning(state, service));
     warnings.extend(api_programs::full_access_warning(state, service));
@@ -65,6 +66,7 @@ pub fn cron_job_warnings(state: &State, name: &str) -> Vec<String> {
             .cron_job(name)
             .and_then(|it| crate::leader::sync::drift_warning(&state, it.declaration.as_ref())),
     );
+    warnings.extend(unschedulable::platform_warning(&state, run));
     warnings.extend(manifest_warning(&state, name));
     warnings.extend(api_programs::missing_role_warning(&state, run));
     warnings.extend(api_programs::full_access_warning(&state, run));

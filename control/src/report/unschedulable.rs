@@ -1,12 +1,30 @@
-//! Explains why a global service has no tasks. There is no pending task to carry the reason, because an ineligible
-//! node gets no slot.
+//! Warns about services that no node can run.
 
 use crate::ids::ServiceId;
+use crate::model::{Availability, matching};
 use crate::reconcile::convergence;
 use crate::reconcile::scheduler;
 use crate::state::State;
 
-/// Why no node is eligible for a global service's tasks; `None` if some node is eligible or already has a task.
+/// A warning if a service's image was built for none of the nodes' platforms.
+pub(crate) fn platform_warning(state: &State, service: ServiceId) -> Option<String> {
+    let spec = state.service(service)?.desired_spec();
+    let placement = &spec.task.placement;
+    let mut nodes = state.nodes().filter(|node| node.availability != Availability::Drain).peekable();
+    nodes.peek()?;
+    if nodes.any(|node| matching::supports_node_platform(placement, node)) {
+        return None;
+    }
+    let platforms: Vec<_> = placement.platforms.iter().map(ToString::to_string).collect();
+    Some(format!(
+        "no node can run the image of {}, which is only for {}; build it for the nodes with `--platform`",
+        spec.name,
+        platforms.join(" and ")
+    ))
+}
+
+/// Why no node is eligible for a global service's tasks; `None` if some node is eligible or already has a task. No
+/// pending task carries the reason, because an ineligible node gets no slot.
 pub fn global_service_reasons(state: &State, service: ServiceId) -> Option<String> {
     let service = state.service(service).filter(|service| service.spec.mode.is_global())?;
     if convergence::total_task_count(state, service) > 0 {

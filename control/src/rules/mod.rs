@@ -19,6 +19,7 @@ pub(crate) mod lookup;
 pub mod membership;
 pub mod one_off;
 pub mod policy;
+pub(crate) mod replacement;
 pub mod scrape;
 pub(crate) mod stability;
 pub(crate) mod support;

@@ -2,6 +2,7 @@
 
 use super::volumes::Mounted;
 use super::{Machine, World};
+use crate::image::{Behavior, Image};
 use rswarm_control::model::{Mount, Task};
 use rswarm_control::rules::volume_copies::MountAccess;
 use rswarm_control::worker::{self, Action, Observation};
@@ -186,6 +187,9 @@ pub(super) fn exited(code: i32) -> Observation {
 fn prepare(image: &str) -> Observation {
     match image {
         "missing" => Observation::Unpreparable("no such image: missing".into()),
+        _ if image.parse().is_ok_and(|image: Image| image.version.behavior == Behavior::Missing) => {
+            Observation::PullFailed(format!("cannot pull {image}: too many requests"))
+        }
         _ => Observation::Prepared,
     }
 }

@@ -137,7 +137,7 @@ impl Environment {
         let image = process.container.image;
         let schema = self.schemas.get(&process.container.service);
         let later = match image.version.behavior {
-            Behavior::Crash => vec![crash],
+            Behavior::Crash | Behavior::Missing => vec![crash],
             _ if schema.is_some_and(|schema| *schema > image.version.number) => vec![crash],
             _ if !image.is_server() => vec![(image.run_time(), exited(0))],
             Behavior::Good | Behavior::Slow | Behavior::Errors => vec![passed],

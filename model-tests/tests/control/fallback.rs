@@ -1,4 +1,4 @@
-//! Stuck and paused updates of services with restarts in place, in a simulated cluster.
+//! Stuck and paused updates in a simulated cluster.
 
 use crate::canary::Web;
 use rswarm_control::admission::{NodeUpdate, Request};
@@ -44,7 +44,11 @@ fn old_tasks_of_a_stuck_update_are_replaced_from_the_stable_revision() {
             web.update(&format!("image={image}"), |_| ()).unwrap();
             web.0.run_coarsely(std::time::Duration::from_secs(seconds));
             let healthy = web.slots();
-            assert_eq!(web.serving().len() as u32, replicas - u32::from(order == ORDERS[1]), "{case}");
+            assert_eq!(
+                web.serving().len() as u32,
+                replicas - u32::from(order == ORDERS[1] && image != "missing"),
+                "{case}"
+            );
             for task in web.serving() {
                 evict(&mut web, &task);
                 assert_eq!(web.slots(), healthy, "{case}: eviction");
@@ -131,12 +135,35 @@ fn a_paused_service_scales_and_heals_but_updates_only_when_it_is_resumed() {
 }
 
 #[test]
-fn other_services_replace_tasks_from_their_current_spec_as_in_swarm() {
-    let mut web = Web::create(spec("web", 2, "v1"));
-    web.run(10);
-    web.update("image=missing", |_| ()).unwrap();
-    web.run(10);
-    let task = web.serving().remove(0);
-    evict(&mut web, &task);
-    assert_eq!(web.slots(), "");
+fn other_services_replace_old_tasks_from_the_last_good_revision_while_their_update_is_paused() {
+    for (order, image, left) in [
+        (UpdateOrder::StopFirst, "missing", 3),
+        (UpdateOrder::StopFirst, "broken", 2),
+        (UpdateOrder::StartFirst, "missing", 3),
+        (UpdateOrder::StartFirst, "broken", 3),
+    ] {
+        let case = format!("{order:?} {image}");
+        let mut spec = spec("web", 3, "v1");
+        spec.update.order = order;
+        let mut web = Web::create(spec);
+        web.run(10);
+        web.update(&format!("image={image}"), |_| ()).unwrap();
+        web.run(20);
+        let old_tasks = |web: &Web| web.slots().matches("v1").count();
+        assert_eq!(old_tasks(&web), left, "{case}");
+
+        for task in web.serving() {
+            evict(&mut web, &task);
+            assert_eq!(old_tasks(&web), left, "{case}: eviction");
+        }
+        let leader = web.0.state.nodes().find(|node| node.role == Role::Manager).unwrap().id;
+        let node = web.serving().iter().filter_map(|task| task.node).find(|node| *node != leader).unwrap();
+        web.0.power_off(node);
+        web.run(60);
+        assert_eq!(old_tasks(&web), left, "{case}: node loss");
+
+        web.update("image=v2", |_| ()).unwrap();
+        web.run(60);
+        assert_eq!(web.slots(), "1:v2 2:v2 3:v2", "{case}");
+    }
 }

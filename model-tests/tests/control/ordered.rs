@@ -106,9 +106,7 @@ fn lower_slots_keep_their_revision_even_through_failures() {
 
 #[test]
 fn an_update_with_restarts_in_place_waits_for_a_failing_slot() {
-    for (order, expected) in
-        [(UpdateOrder::StopFirst, "2:v1 3:v1"), (UpdateOrder::StartFirst, "1:v1 2:v1 3:v1")]
-    {
+    for order in [UpdateOrder::StopFirst, UpdateOrder::StartFirst] {
         let mut spec = spec("web", 3, "v1");
         spec.update.order = order;
         spec.update.max_failure_permille = 1000;
@@ -118,7 +116,7 @@ fn an_update_with_restarts_in_place_waits_for_a_failing_slot() {
         web.update("image=missing", |_| ()).unwrap();
         web.run(30);
         let tried: Vec<_> = web.0.state.tasks().filter(|it| it.spec_version == 2).map(|it| it.slot).collect();
-        assert_eq!((web.slots().as_str(), tried), (expected, vec![Slot::Replica(1); 3]));
+        assert_eq!((web.slots().as_str(), tried), ("1:v1 2:v1 3:v1", vec![Slot::Replica(1); 3]));
     }
 }
 

@@ -1,6 +1,7 @@
 //! Rollouts of a project with a migration: what waits for what, and what a waiting command reports.
 
 mod history;
+mod images;
 mod one_shots;
 mod pruning;
 

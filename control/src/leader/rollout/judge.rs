@@ -4,6 +4,7 @@ use crate::leader::rollout::{self, AwaitedChange, Stage, Status};
 use crate::model::{
     Done, FailureAction, ObjectKind, Observed, Release, ReleaseOutcome, RevisionCause, Service,
 };
+use crate::reconcile::convergence::NO_AVAILABLE_NODES;
 use crate::reconcile::orchestrator::one_shot;
 use crate::reconcile::plan::PlanBuilder;
 use crate::state::{Change, State};
@@ -185,6 +186,9 @@ fn judge_service(
         }
         _ if service.active_canary().is_some() => {
             (Verdict::Canary, format!("the canary of {name} is being evaluated"))
+        }
+        Stage::Succeeded if rollout::is_untried(state, service) => {
+            (Verdict::Converging, format!("{name}: {NO_AVAILABLE_NODES}"))
         }
         Stage::Succeeded => (Verdict::Succeeded, String::new()),
         Stage::Stabilizing => (Verdict::Monitoring, String::new()),

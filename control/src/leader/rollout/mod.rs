@@ -115,7 +115,20 @@ pub fn status(state: &State, id: ServiceId, awaited: AwaitedChange, now: Timesta
     {
         return Some(Status { stage: Stage::Failed, reason, ..status });
     }
+    if status.stage == Stage::Succeeded && is_untried(state, service) {
+        return Some(Status {
+            stage: Stage::Failed,
+            reason: convergence::NO_AVAILABLE_NODES.into(),
+            ..status
+        });
+    }
     Some(status)
+}
+
+/// Whether a global service's version has had no chance to run.
+fn is_untried(state: &State, service: &Service) -> bool {
+    service.record.is_some_and(|record| record.outcome != RevisionOutcome::Served)
+        && convergence::lacks_available_nodes(state, service)
 }
 
 /// Like [`status`]. With `must_complete`, the change succeeds only when the service's tasks have exited.

@@ -40,6 +40,10 @@ impl AddressSearch {
         Self { reserved, unschedulable_counts, networks: BTreeMap::new() }
     }
 
+    pub(super) fn reserved(&self) -> &BTreeSet<Ipv4Addr> {
+        &self.reserved
+    }
+
     /// Keeps more addresses from the remaining searches.
     pub(super) fn reserve(&mut self, addresses: impl Iterator<Item = Ipv4Addr>) {
         self.reserved.extend(addresses);

@@ -63,6 +63,9 @@ fn judge(state: &State, service: &Service, now: Timestamp) -> Finding {
     if service.stopped_unproven_at().is_some() || (update.is_none() && has_starting_task(state, service)) {
         return Finding::Open;
     }
+    if convergence::lacks_available_nodes(state, service) {
+        return Finding::Open;
+    }
     let Some(progress) = convergence::service_progress(state, service.id) else { return Finding::Open };
 
     // A completed update has tolerated its failures, and tasks that no node has room for say nothing about the version.

@@ -116,8 +116,15 @@ impl CountedTasks {
     /// A stack declares which specs belong together. Any other service only needs its dependency to be up, so an update
     /// that is stuck does not block it. An earlier completion never stands in for the latest.
     fn of(dependency: &Service, waiting: &Service, condition: Condition) -> Self {
-        // A canary can wait for days, and a schedule cannot.
-        if waiting.run_of.is_some() && dependency.active_canary().is_some() && dependency.pending.is_none() {
+        // A canary can wait for days. A schedule cannot, and nothing has to if the stable tasks have the same version.
+        let has_stable_version = || {
+            let stable = dependency.stable_revision().and_then(|stable| stable.record);
+            stable.zip(dependency.record).is_some_and(|(stable, canary)| stable.version == canary.version)
+        };
+        if dependency.active_canary().is_some()
+            && dependency.pending.is_none()
+            && (waiting.run_of.is_some() || has_stable_version())
+        {
             return Self::Serving;
         }
         let needs_latest = condition == Condition::Completed || are_in_one_stack(dependency, waiting);

@@ -1,6 +1,6 @@
 //! Replaces the old tasks of an unfinished update from the stable revision, as Kubernetes does from the old ReplicaSet.
 //! An eviction or a lost node then cannot spread a broken spec. This applies to services with restarts in place; others
-//! keep Swarm's behavior, in which every new task has the current spec.
+//! fall back only while their update is [paused](super::paused).
 
 use super::canary::must_be_replaced;
 use super::restart::{self, RestartDecision};

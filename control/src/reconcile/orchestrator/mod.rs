@@ -10,6 +10,7 @@ mod loss;
 pub(crate) mod one_shot;
 mod ordered;
 mod pass_budget;
+mod paused;
 mod replicated;
 mod restart;
 mod slot_cache;

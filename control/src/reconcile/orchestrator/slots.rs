@@ -9,6 +9,7 @@ use crate::ids::ServiceId;
 use crate::model::matching;
 use crate::model::{Condition, Desired, Observed, Service, Slot, Task, UpdateOrder, UpdateState};
 use crate::reconcile::plan::{PlanBuilder, StartSchedule, WaitReason, WaitSubject};
+use crate::rules::replacement::stays_until_prepared;
 use crate::state::State;
 use crate::time::Timestamp;
 use std::collections::BTreeMap;
@@ -51,7 +52,7 @@ pub(super) fn stop_duplicate_tasks(builder: &mut PlanBuilder, service: &Arc<Serv
         let kept = concurrent_fallback
             .map(|it| it.kept_tasks(builder.state(), &present))
             .filter(|kept| !kept.is_empty());
-        let kept = match kept.or_else(|| start_first_pair(builder, service, &present)) {
+        let kept = match kept.or_else(|| overlapping_pair(builder, service, &present)) {
             Some(kept) => kept,
             None => match preferred_task(&present) {
                 Some(best) => vec![best.clone()],
@@ -75,22 +76,22 @@ pub(super) fn preferred_task(tasks: &[Arc<Task>]) -> Option<&Arc<Task>> {
     running.max_by_key(|task| (task.is_serving(), task.spec_version, task.meta.number)).or_else(furthest)
 }
 
-/// A slot's old and new task, if both should exist for now: the update order is start-first, and the new task has not
-/// run for long enough. If both would write to the same volume, the new task is only prepared, and the old task stops
-/// before it starts.
-fn start_first_pair(
+/// Chooses between a slot's old and new task. With the update order start-first, both stay until the new task has run for
+/// long enough. With stop-first, or if both would write to the same volume, they stay at most until it is prepared.
+fn overlapping_pair(
     builder: &mut PlanBuilder,
     service: &Service,
     present: &[Arc<Task>],
 ) -> Option<Vec<Arc<Task>>> {
-    if service.active_update_config().order != UpdateOrder::StartFirst {
-        return None;
-    }
     let outgoing = |task: &Arc<Task>| update::needs_replacement(builder.state(), service, task);
     let (old, new): (Vec<_>, Vec<_>) = present.iter().cloned().partition(outgoing);
     let old = preferred_task(&old).filter(|task| task.observed == Observed::Running)?.clone();
     let new = preferred_task(&new)?.clone();
-    if data::has_write_conflict(builder.state(), &old, &new.spec) {
+    let stops_first = service.active_update_config().order != UpdateOrder::StartFirst;
+    if stops_first && (new.was_ordered_to_run() || !stays_until_prepared(builder.state(), service, &old)) {
+        return None;
+    }
+    if stops_first || data::has_write_conflict(builder.state(), &old, &new.spec) {
         if new.start_at > builder.now {
             builder.defer_until(WaitSubject::Slot(service.id, new.slot), new.start_at, WaitReason::Restart);
         }
@@ -144,7 +145,8 @@ pub(super) fn reconcile_slots(builder: &mut PlanBuilder, service: &Arc<Service>)
             continue;
         }
         let stable = retained_revision(service, slot, tasks)
-            .or_else(|| super::ordered::stable_revision_for_restart(builder.state(), service, tasks));
+            .or_else(|| super::ordered::stable_revision_for_restart(builder.state(), service, tasks))
+            .or_else(|| super::paused::retained_revision(builder, service, tasks));
         let fallback = fallback.as_ref().filter(|it| it.applies_to_slot(builder.state(), tasks));
         let service: &Service = stable.as_ref().or(fallback.map(|it| &it.stable)).unwrap_or(service);
         match restart::decide_restart(service, tasks, builder.now) {

@@ -20,6 +20,7 @@ use crate::model::{
     matching,
 };
 use crate::reconcile::plan::{OccupiedSlots, PlanBuilder, StartSchedule, WaitReason, WaitSubject};
+use crate::rules::replacement::stays_until_prepared;
 use crate::state::{Change, State};
 use crate::{level, rules::stability, rules::volume_use};
 use outcome::{complete_update, detect_failure, pause_or_roll_back, task_failure};
@@ -131,7 +132,10 @@ pub(super) fn advance_update(
         });
         let budget_left = if gives_up_node { budget.saturating_sub(waiting) } else { budget };
         if budget_left > 0 || !uses_budget || is_retry {
-            let stable = retained_revision(&service, slot.slot, tasks);
+            // With start-first, the old task stays until a successor with the current spec serves.
+            let stable = retained_revision(&service, slot.slot, tasks).or_else(|| {
+                super::paused::retained_revision(builder, &service, tasks).filter(|_| stops_first)
+            });
             let paused =
                 fallback.filter(|it| !replaces_outdated(&service) && it.applies_to_slot(state, tasks));
             let revision = stable.as_ref().or(paused.map(|it| &it.stable)).unwrap_or(&service);
@@ -293,7 +297,8 @@ fn can_replace_on_node(state: &State, service: &Service, task: &Task) -> bool {
 /// Whether a task leaves its drained node although the restart policy has given up on `tried`. It stays only if its
 /// replacement has to run first, and one has exited since the node last changed.
 fn is_drain_unattempted(state: &State, service: &Service, task: &Task, tried: &[Arc<Task>]) -> bool {
-    let stops_first = service.active_update_config().order != UpdateOrder::StartFirst;
+    let stops_first = service.active_update_config().order != UpdateOrder::StartFirst
+        && !stays_until_prepared(state, service, task);
     let changed_later = |node: &Arc<Node>| tried.iter().all(|ended| ended.meta.version < node.meta.version);
     is_drained(state, task) && (stops_first || state.node_of_task(task).is_some_and(changed_later))
 }
@@ -356,7 +361,7 @@ pub(crate) fn is_current_or_unreplaceable(state: &State, service: &Service, task
     is_current(state, service, task) || !global::can_slot_get_task(state, service, task.slot)
 }
 
-/// Creates a slot's next task, and stops the old task either now or once the new task runs. If the new spec has already
+/// Creates a slot's next task. The old task stops now, or once the new one is prepared or runs. If the new spec has already
 /// failed in this slot, the restart policy decides whether to try again. A slot that a lost task reserves gets no new
 /// task. Returns whether other slots must wait for this slot; they do not wait for a slot that failed. With
 /// `concurrent_fallback`, a fallback task that is still starting stays too.
@@ -407,14 +412,14 @@ fn replace(
     let is_kept = |task: &Task| {
         task.observed == Observed::Running || concurrent_fallback.is_some_and(|it| it.is_starting(task))
     };
+    let may_stay = !is_pinned && crate::reconcile::quota::allows_overlap(state, service);
     let overlaps = service.active_update_config().order == UpdateOrder::StartFirst
         && outdated.tasks.iter().any(|task| is_kept(task))
-        && !is_pinned
-        && crate::reconcile::quota::allows_overlap(state, service);
-    for task in &outdated.tasks {
-        if !(overlaps && is_kept(task)) {
-            builder.stop_or_remove_task(task);
-        }
+        && may_stay;
+    let awaits_successor = |task: &Task| may_stay && stays_until_prepared(state, service, task);
+    let stays = |task: &Task| overlaps && is_kept(task) || awaits_successor(task);
+    for task in Vec::from_iter(outdated.tasks.iter().filter(|task| !stays(task))) {
+        builder.stop_or_remove_task(task);
     }
     if tasks.iter().any(|task| task.is_live() && task.is_wanted() && builder.state().keeps_slot(task)) {
         return false;

@@ -9,7 +9,7 @@ use crate::state::State;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Marks tasks that will stop once a newer task in their slot runs. They keep their resources and count against the
+/// Marks tasks that will stop for a newer task in their slot. They keep their resources and count against the
 /// per-node maximum, but are ignored for spreading.
 /// `only_service` limits this to the tasks of one service.
 pub(super) fn mark_outgoing_tasks(
@@ -22,7 +22,7 @@ pub(super) fn mark_outgoing_tasks(
         Some(service) => BTreeSet::from([service]),
         None => state.unscheduled_tasks().filter(is_pending).map(|task| task.service).collect(),
     };
-    for service in services.into_iter().filter(|service| is_start_first(state, *service)) {
+    for service in services.into_iter().filter(|service| may_overlap(state, *service)) {
         let mut youngest: BTreeMap<Slot, &Arc<Task>> = BTreeMap::new();
         let mut outgoing = Vec::new();
         for task in state.tasks_of(service).filter(|task| task.is_live() && task.is_wanted()) {
@@ -42,10 +42,12 @@ pub(super) fn mark_outgoing_tasks(
     }
 }
 
-fn is_start_first(state: &State, service: ServiceId) -> bool {
-    state
-        .service(service)
-        .is_some_and(|service| service.active_update_config().order == UpdateOrder::StartFirst)
+fn may_overlap(state: &State, service: ServiceId) -> bool {
+    state.service(service).is_some_and(|service| {
+        let is_updating = service.update_status.as_ref().is_some_and(|status| status.state.is_in_progress());
+        service.active_update_config().order == UpdateOrder::StartFirst
+            || is_updating && service.traffic_split().is_none()
+    })
 }
 
 impl NodeSet {

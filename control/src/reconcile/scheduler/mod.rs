@@ -21,6 +21,7 @@ mod skew;
 use crate::model::{AffinityRule, NodeStatus, Observed, Task, TaskSpec};
 use crate::reconcile::plan::PlanBuilder;
 use crate::reconcile::plan::ReachableNodes;
+use crate::rules::replacement::staying_predecessor;
 use crate::state::{Change, State};
 use crate::time::Timestamp;
 pub(crate) use bound_nodes::{VolumeAffinity, satisfies_constraints, volume_affinities};
@@ -60,7 +61,10 @@ pub(crate) fn schedule(builder: &mut PlanBuilder) -> Option<Change> {
         node_set.avoid_nodes(no_heartbeat);
     }
     let assign = |builder: &mut PlanBuilder, node_set: &mut NodeSet, task: &Task| {
-        let placement = node_set.place_task(builder.state(), task);
+        let state = builder.state();
+        let placement = node_set
+            .place_task(state, task)
+            .or_else(|| node_set.place_beside(state, task, staying_predecessor(state, task)?));
         let Some((node, claims)) = placement else { return false };
         builder.propose(Change::Assign { task: task.id, node, claims });
         placement_group::assign_volume_homes(builder, task, node);

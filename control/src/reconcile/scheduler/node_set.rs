@@ -150,6 +150,37 @@ impl NodeSet {
                 other_node.or_else(|| group.best_node(&BTreeSet::new()))?
             }
         };
+        self.reserve_for(task, index)
+    }
+
+    /// Places a task beside the predecessor that has its host ports. It starts only once that has ended.
+    pub(super) fn place_beside(
+        &mut self,
+        state: &State,
+        task: &Task,
+        old: &Task,
+    ) -> Option<(NodeId, ResourceClaims)> {
+        let node = old.node.filter(|_| !task.was_ordered_to_run())?;
+        let index = self.index_of(node)?;
+        self.refresh_group(state, task);
+        let group = self.candidate_groups.last()?;
+        if bound_nodes::for_task(state, task)
+            .is_some_and(|home| home.is_required && !home.nodes.contains(&node))
+        {
+            return None;
+        }
+
+        let others = state.tasks_on(node).filter(|other| other.is_live() && other.id != old.id);
+        let mut capacity = self.capacities[index as usize].clone();
+        capacity.host_ports =
+            others.flat_map(|other| host_ports(state.service(other.service).map(AsRef::as_ref))).collect();
+        group.score_of(&capacity, index)?;
+        self.reserve_for(task, index)
+    }
+
+    /// Gives a node the task whose group was refreshed last.
+    fn reserve_for(&mut self, task: &Task, index: u32) -> Option<(NodeId, ResourceClaims)> {
+        let group = self.candidate_groups.last()?;
         let capacity = &mut self.capacities[index as usize];
         let claims = capacity.select_free_resources(&group.spec);
         capacity.reserve(&group.spec, &group.ports, &claims);

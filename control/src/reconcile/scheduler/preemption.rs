@@ -12,6 +12,7 @@ use crate::ids::{ServiceId, TaskId};
 use crate::model::{AffinityRule, Node, Scheduling, Task, namespace_of, qualify};
 use crate::reconcile::plan::PlanBuilder;
 use crate::rules::disruption;
+use crate::rules::replacement::staying_predecessor;
 use crate::state::{Change, State};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -91,6 +92,10 @@ impl Preemption {
         // Do not preempt for a task of the lowest priority, or for one that is being rebalanced, which is only an
         // optimization.
         if !is_nominated && (scheduling.priority <= self.lowest_priority || nodes.is_moving(task)) {
+            return None;
+        }
+        // Its predecessor makes room first.
+        if staying_predecessor(state, task).is_some() {
             return None;
         }
         let key = (task.service, task.spec_version, bound_nodes::for_task(state, task));

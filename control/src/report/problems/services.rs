@@ -3,7 +3,7 @@
 use super::slots::{SLOW_START_THRESHOLD, SlotInspector, SlotProblem};
 use super::{Kind, Problem, Severity, Subject};
 use crate::leader::rollout;
-use crate::model::{Availability, Mode, Service, UpdateConfig, matching};
+use crate::model::{Service, UpdateConfig};
 use crate::reconcile::convergence;
 use crate::reconcile::orchestrator::open_slots;
 use crate::rules::volume_copies::is_verification;
@@ -98,19 +98,11 @@ fn missing_tasks_problem(
     Some(SlotProblem { kind: Kind::Slow, since: Some(since), message: text, is_down: true })
 }
 
-/// Reports a global service that runs nowhere because of maintenance. One that matches no node at all is not expected
-/// to run.
 fn unavailable_nodes_problem(state: &State, service: &Service) -> Option<SlotProblem> {
-    let mut unavailable = state.nodes().filter(|node| node.availability != Availability::Active);
-    let placement = &service.spec.task.placement;
-    let is_displaced = service.spec.mode == Mode::Global
-        && unavailable.any(|node| {
-            matching::may_stay_on_node(placement, node) && matching::supports_node_platform(placement, node)
-        });
-    is_displaced.then(|| SlotProblem {
+    convergence::lacks_available_nodes(state, service).then(|| SlotProblem {
         kind: Kind::NoPlace,
         since: None,
-        message: "no task runs, because the nodes that it can run on are drained, paused or down".into(),
+        message: convergence::NO_AVAILABLE_NODES.into(),
         is_down: true,
     })
 }

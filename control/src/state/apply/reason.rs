@@ -7,7 +7,8 @@ use crate::state::{NewTask, Report, State};
 
 /// Why a task was created.
 pub(super) fn creation_reason(service: &Service, new: &NewTask) -> Box<str> {
-    let stable = service.stable_revision().filter(|_| new.spec_version != service.spec_version);
+    let stable =
+        service.revision_for_version(new.spec_version).filter(|_| new.spec_version != service.spec_version);
     let (revision, author) = stable.map_or((service.revision, &service.author), |it| (it.number, &it.author));
     let requested = match author.as_str() {
         "" => format!("for revision {revision}"),

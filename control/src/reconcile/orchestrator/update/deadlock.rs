@@ -1,15 +1,42 @@
-//! Makes room for the new tasks of start-first updates.
+//! Makes room for new tasks whose predecessors still run.
 
 use super::{is_blocked_by_disruption_budget, needs_replacement};
-use crate::model::{Observed, Task, UpdateOrder};
+use crate::model::{Availability, Observed, Task, UpdateOrder};
 use crate::reconcile::plan::PlanBuilder;
 use crate::reconcile::scheduler;
+use crate::rules::replacement::staying_predecessor;
+use crate::rules::volume_use;
 use crate::state::Change;
 use std::sync::Arc;
 
-/// Resolves deadlocks in start-first updates. If a new task is unschedulable because the old task holds what it needs
-/// (a host port, or the last free memory), the old task is stopped first.
+/// Stops old tasks that hold what their successors need, such as a host port or the last free memory.
 pub(crate) fn resolve_deadlocks(builder: &mut PlanBuilder) {
+    let changes_before = builder.len();
+    unblock_stop_first_updates(builder);
+    if builder.len() == changes_before {
+        unblock_start_first_updates(builder);
+    }
+}
+
+/// A task that cannot be placed beside its predecessor pulls its image afterward. If no node would accept it at all,
+/// stopping that would gain nothing.
+fn unblock_stop_first_updates(builder: &mut PlanBuilder) {
+    let state = builder.state();
+    let blocked = state.unscheduled_tasks().filter(|task| task.is_wanted() && !task.note.is_empty());
+    let obstacles = blocked.filter_map(|new| {
+        let old = staying_predecessor(state, new)?;
+        let is_stranded =
+            state.node_of_task(old)?.availability == Availability::Pause && volume_use::is_pinned(state, old);
+        let has_node =
+            !is_stranded && scheduler::eligibility_failures(state, &new.service_name, &new.spec).is_none();
+        has_node.then(|| old.clone())
+    });
+    for old in obstacles.collect::<Vec<_>>() {
+        builder.stop_or_remove_task(&old);
+    }
+}
+
+fn unblock_start_first_updates(builder: &mut PlanBuilder) {
     let changes_before = builder.len();
     let mut stuck = Vec::new();
     let is_unschedulable =

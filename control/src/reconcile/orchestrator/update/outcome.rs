@@ -3,7 +3,7 @@
 use super::{awaits_first_start, awaits_recovery, is_current};
 use crate::ids::TaskId;
 use crate::model::{
-    FailureAction, Observed, Service, Slot, Step, Task, Transition, UpdateState, UpdateStatus,
+    FailureAction, Observed, Service, Slot, Step, Task, Transition, UpdateState, UpdateStatus, matching,
 };
 use crate::reconcile::orchestrator::slots::{Slots, has_exited_early};
 use crate::reconcile::orchestrator::{AdmitRollback, data, global};
@@ -37,6 +37,9 @@ pub(super) fn detect_failure(
     if let Some(failure) = task_failure(builder.state(), service, status, slots) {
         return Some(failure);
     }
+    if let Some(failure) = platform_failure(builder.state(), service, slots) {
+        return Some(failure);
+    }
     let due = progress_deadline(builder.state(), service, status, slots)?;
     let outdated = |task: &Arc<Task>| {
         task.is_live()
@@ -64,6 +67,22 @@ pub(super) fn detect_failure(
         waiting.map_or(String::new(), |task| format!("; task {} waits: {}", task.name(), task.status_text()));
     let reason = format!("because no task started within {}{waiting_note}", format_seconds(deadline));
     Some(UpdateFailure { reason, failed_task: waiting.map(|task| task.id), timed_out: true })
+}
+
+/// A failure if a global service's task could never be replaced, because the new image does not run on its node.
+fn platform_failure(state: &State, service: &Service, slots: &Slots) -> Option<UpdateFailure> {
+    let placement = &service.spec.task.placement;
+    let bound = slots.iter().filter(|(slot, _)| slot.node().is_some()).flat_map(|(_, tasks)| tasks);
+    let present = bound.filter(|task| task.is_live() && task.is_wanted() && !state.is_lost(task));
+    let node = present
+        .filter_map(|task| state.node_of_task(task))
+        .find(|node| !matching::supports_node_platform(placement, node))?;
+    let host = &node.description;
+    let reason = format!(
+        "because the image is not built for node {} ({}/{}); build it for that, or exclude the node with a constraint",
+        node.hostname, host.os, host.arch
+    );
+    Some(UpdateFailure { reason, failed_task: None, timed_out: false })
 }
 
 pub(super) fn task_failure(

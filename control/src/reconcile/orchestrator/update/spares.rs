@@ -3,7 +3,7 @@
 
 use super::super::slots::Slots;
 use super::{OutdatedSlot, awaits_first_start, is_updating};
-use crate::model::{Service, Slot, Task};
+use crate::model::{Desired, Service, Slot, Task};
 use crate::state::State;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -27,8 +27,11 @@ impl Spares {
             return None;
         }
         let serves = |task: &Arc<Task>| task.is_serving() && task.is_wanted() && !state.is_lost(task);
+        let is_prepared = |task: &Arc<Task>| task.is_live() && task.desired == Desired::Ready;
+        let keeps_serving =
+            |tasks: &&Vec<Arc<Task>>| tasks.iter().any(serves) && !tasks.iter().any(is_prepared);
         Some(Self {
-            serving_slots: slots.values().filter(|tasks| tasks.iter().any(serves)).count(),
+            serving_slots: slots.values().filter(keeps_serving).count(),
             has_starting_slot: awaits_first_start(state, slots, stalled),
         })
     }

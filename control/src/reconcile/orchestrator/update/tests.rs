@@ -33,25 +33,34 @@ fn a_task_leaves_a_drained_node_although_its_predecessor_has_completed() {
 }
 
 #[test]
-fn an_update_stops_only_one_task_on_a_tainted_node() {
-    let taint = "maintenance:NoSchedule".parse().expect("a taint");
-    assert_eq!(serving_after_update(|node| node.taints.extend([taint])), 2);
+fn an_update_stops_at_most_one_task_on_a_tainted_node() {
+    for (has_new_image, serving) in [(false, 2), (true, 3)] {
+        let taint = "maintenance:NoSchedule".parse().expect("a taint");
+        assert_eq!(serving_after_update(has_new_image, |node| node.taints.extend([taint])), serving);
+    }
 }
 
 #[test]
-fn an_update_stops_only_one_task_on_a_node_with_a_full_disk() {
-    let condition = NodeCondition { kind: Kind::Disk.word().into(), ..NodeCondition::default() };
-    assert_eq!(serving_after_update(|node| node.conditions.push(condition)), 2);
+fn an_update_stops_at_most_one_task_on_a_node_with_a_full_disk() {
+    for (has_new_image, serving) in [(false, 2), (true, 3)] {
+        let condition = NodeCondition { kind: Kind::Disk.word().into(), ..NodeCondition::default() };
+        assert_eq!(serving_after_update(has_new_image, |node| node.conditions.push(condition)), serving);
+    }
 }
 
 /// Updates three replicas after a change to their only node, and counts those that serve ten minutes later.
-fn serving_after_update(change: impl FnOnce(&mut Node)) -> usize {
+fn serving_after_update(has_new_image: bool, change: impl FnOnce(&mut Node)) -> usize {
     let mut testbed = Testbed::new();
     let node = testbed.node("n1", 64);
     let web = testbed.service(spec("web", 3));
     testbed.settle();
     testbed.alter(node, change);
-    testbed.update(with_task(spec("web", 3), |task| task.containers[0].image = "newer".into()));
+    testbed.update(with_task(spec("web", 3), |task| {
+        task.force += 1;
+        if has_new_image {
+            task.containers[0].image = "newer".into();
+        }
+    }));
     for _ in 0..60 {
         testbed.settle();
         for task in testbed.tasks(web).iter().filter(|task| task.is_live() && !task.is_wanted()) {

@@ -3,9 +3,9 @@
 use super::dependencies::{POLL_INTERVAL, fetch};
 use super::{SeenCanaries, WaitOptions, WaitTarget};
 use crate::{Client, Context};
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use rswarm_client::decode_all;
-use rswarm_control::model::{Observed, Service, Task};
+use rswarm_control::model::{Observed, PendingReason, Service, Task, TaskReason};
 use rswarm_proto::v1 as pb;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -17,6 +17,9 @@ const SILENT_TIME: Duration = Duration::from_secs(2);
 
 /// Waits until each service has started a container of its current spec. Once no node works toward that, it warns about
 /// the others, which the cluster keeps trying to start.
+///
+/// # Errors
+/// As in Compose, if an image cannot be pulled, or is for another platform.
 pub async fn wait_for_start(
     cx: &mut Context,
     client: &mut Client,
@@ -45,8 +48,11 @@ pub async fn wait_for_start(
         let waiting = services.iter().filter_map(|service| newest_task(service, &tasks));
         let is_late = started.elapsed() > options.timeout(SeenCanaries::default());
         if services.is_empty() || last_active.elapsed() > IDLE_TIMEOUT || is_late {
-            let warnings: Vec<_> = waiting.map(|task| describe_obstacle(task, &tasks)).collect();
-            cx.print_warnings(&warnings)?;
+            let (errors, warnings): (Vec<_>, Vec<_>) =
+                waiting.map(|task| hindered_task(task, &tasks)).partition(|task| lacks_image(task));
+            cx.print_warnings(&Vec::from_iter(warnings.into_iter().map(describe_obstacle)))?;
+            let errors = Vec::from_iter(errors.into_iter().map(describe_obstacle));
+            ensure!(errors.is_empty(), errors.join("\n"));
             return Ok(());
         }
         for task in waiting.filter(|task| started.elapsed() > SILENT_TIME && shown.insert(task.service)) {
@@ -87,15 +93,22 @@ fn is_in_transition(task: &Task) -> bool {
     is_preparing || (task.is_live() && !task.is_wanted())
 }
 
-fn describe_obstacle(newest: &Task, tasks: &[Task]) -> String {
+/// The task that shows why `newest` does not run: itself, or the attempt before it.
+fn hindered_task<'a>(newest: &'a Task, tasks: &'a [Task]) -> &'a Task {
     let attempts = tasks
         .iter()
         .filter(|task| task.service == newest.service && task.spec_version == newest.spec_version);
     let failed =
         attempts.filter(|task| newest.failures > 0 && !task.is_live()).max_by_key(|task| task.meta.number);
-    let service = &newest.service_name;
-    format!(
-        "{service} does not run yet: {}; see `rswarm why {service}`",
-        failed.unwrap_or(newest).status_text()
-    )
+    failed.unwrap_or(newest)
+}
+
+fn lacks_image(task: &Task) -> bool {
+    task.reason() == Some(TaskReason::PullFailed)
+        || task.status.pending_reason == Some(PendingReason::Platform)
+}
+
+fn describe_obstacle(task: &Task) -> String {
+    let service = &task.service_name;
+    format!("{service} does not run yet: {}; see `rswarm why {service}`", task.status_text())
 }

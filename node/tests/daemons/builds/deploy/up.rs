@@ -2,7 +2,7 @@
 
 use super::{Project, SHORT_MONITOR, assert_failed, on_manager};
 use crate::image_kit::Layer;
-use crate::image_kit::registry::Registry;
+use crate::image_kit::registry::{Fault, Registry};
 
 #[test]
 fn up_follows_the_rules_of_compose() {
@@ -166,5 +166,26 @@ fn a_moved_tag_is_followed_according_to_the_pull_policy() {
         // The image that was pulled earlier does not undo the upgrade.
         project.sh("rswarm up -d --pull always && rswarm up -d && rswarm down && rswarm up -d").success();
         assert_runs(third.as_str());
+    }]);
+}
+
+#[test]
+fn an_image_that_cannot_be_pulled_fails_and_leaves_the_old_container() {
+    on_manager(&[|project| {
+        let registry = project.node.sandbox.netns.run(Registry::start).expect("the namespace exists");
+        let (_, layers) = registry.offer("web", "2", &[Layer::new().file("version", "2").end()]);
+        registry.inject_faults(&format!("/v2/web/blobs/{}", layers[0]), &[Fault::Status(404); 100]);
+        project.write(
+            "compose.yaml",
+            "services: {web: {image: $IMAGE, command: sleep 600, stop_grace_period: 0s}}",
+        );
+        project
+            .sh("IMAGE=base rswarm up -d && IMAGE=base rswarm compose exec web sh -c 'echo >/old' </dev/null")
+            .success();
+        project.node.until("the task serves", |node| node.rswarm(&["service", "ls"]).out.contains("1/1"));
+
+        let output = project.sh(&format!("IMAGE={}/web:2 rswarm up -d", registry.address));
+        assert_failed(&output, &["shop_web does not run yet", "cannot pull"]);
+        project.sh("rswarm exec shop_web cat /old </dev/null").success();
     }]);
 }
