@@ -65,7 +65,7 @@ pub(super) fn update(
     Ok((changes, response))
 }
 
-/// Preserves a service's current replica count if its stack removes the autoscaling policy without declaring
+/// Preserves a service's current replica count if its stack adds or removes the autoscaling policy without declaring
 /// `replicas`.
 pub(super) fn keep_replica_count(
     set: &DeclaredSet,
@@ -74,7 +74,9 @@ pub(super) fn keep_replica_count(
     spec: &mut ServiceSpec,
 ) {
     let was_declared = service.autoscale.as_ref().is_some_and(|it| it.is_declared);
-    if was_declared && !set.autoscale.contains_key(&spec.name) && !fields.contains("replicas") {
+    let is_declared = set.autoscale.contains_key(&spec.name);
+    let changes_control = if is_declared { service.autoscale.is_none() } else { was_declared };
+    if changes_control && !fields.contains("replicas") {
         copy_replica_count(service, spec);
     }
 }

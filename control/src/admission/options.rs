@@ -21,6 +21,8 @@ pub struct RequestOptions {
     pub restores_template: bool,
     /// Whether a stack's rollback names its release only to pin the default target, so that it asks for nothing withdrawn.
     pub has_default_target: bool,
+    /// Whether a stack's rollback keeps the replica counts that were set by hand since its last release.
+    pub keeps_scaling: bool,
     /// Whether a set only carries out changes to single Kubernetes objects of a synced stack. Like a service's update,
     /// that neither creates a release nor pauses the sync.
     pub is_edit: bool,

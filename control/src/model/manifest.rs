@@ -138,6 +138,11 @@ impl Manifest {
         }
     }
 
+    /// Whether this is the workload of a service in its namespace.
+    pub(crate) fn is_workload_of(&self, service: &str) -> bool {
+        !self.revisions.is_empty() && self.name == super::local_name(service)
+    }
+
     /// Whether both are versions of one Kubernetes object.
     pub(crate) fn is_same_object(&self, other: &Self) -> bool {
         self.name == other.name && self.kind == other.kind && self.namespace == other.namespace

@@ -205,6 +205,10 @@ impl Release {
         !self.files_digest.is_empty()
     }
 
+    pub(crate) fn workload_manifest(&self, service: &str) -> Option<&super::Manifest> {
+        self.manifests.iter().find(|manifest| manifest.is_workload_of(service))
+    }
+
     /// Takes a service or cron job out of the release.
     pub(crate) fn forget_service(&mut self, name: &str) {
         self.set.services.retain(|declared| declared.spec.name != name);

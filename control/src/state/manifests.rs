@@ -29,9 +29,7 @@ impl State {
 
     /// The workload that declares the service or cron job with this name.
     pub(crate) fn workload_manifest<'a>(&'a self, name: &'a str) -> Option<&'a Arc<Manifest>> {
-        let mut workloads =
-            self.manifests_in(namespace_of(name)).filter(|manifest| !manifest.revisions.is_empty());
-        workloads.find(|manifest| manifest.name == crate::model::local_name(name))
+        self.manifests_in(namespace_of(name)).find(|manifest| manifest.is_workload_of(name))
     }
 
     /// The objects of a stack, by kind and name.

@@ -55,13 +55,25 @@ pub(crate) fn release_before_withdrawal<'a>(
 /// would undo changes that nobody has rolled back.
 fn outlasts_withdrawals(state: &State, release: &Release) -> bool {
     let has_substitutes = release.withdrawn_services.iter().all(|service| {
-        release_before_withdrawal(state, release, service).is_some_and(|earlier| earlier.manifests.is_empty())
+        release_before_withdrawal(state, release, service).is_some_and(|earlier| {
+            let has_manifests = !earlier.manifests.is_empty() || !release.manifests.is_empty();
+            !has_manifests || [&**earlier, release].iter().all(|one| one.workload_manifest(service).is_some())
+        })
     });
-    let has_other_changes = original_release(state, release).changed_objects().any(|(object, _)| {
+    // A release also completes the changes of the unfinished ones before it.
+    let original = original_release(state, release);
+    let earlier = state
+        .releases_of(&release.set.owner)
+        .into_iter()
+        .rev()
+        .filter(|other| other.number < original.number);
+    let unfinished = earlier.take_while(|other| !has_served(state, other)).map(AsRef::as_ref);
+    let mut changed = unfinished.chain([original]).flat_map(Release::changed_objects);
+    let has_other_changes = changed.any(|(object, _)| {
         matches!(object.kind, ObjectKind::Service | ObjectKind::CronJob)
             && !release.withdrawn_services.contains(object.name)
     });
-    has_substitutes && has_other_changes && release.manifests.is_empty() && !is_undone(state, release)
+    has_substitutes && has_other_changes && !is_undone(state, release)
 }
 
 /// Whether the stack has returned to an earlier release.

@@ -196,7 +196,7 @@ fn plan_release(
         && !options.is_edit
         && (is_change || manifests::has_unreleased_changes(state, set))
     {
-        let record = release::record(state, &after, set, rollback_to, now);
+        let record = release::record(state, &after, set, target.map(|target| &**target.entry), now);
         changes.push(Change::AddRelease(Box::new(record)));
     }
     Ok((changes, RequestResult::Done))

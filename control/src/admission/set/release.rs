@@ -1,6 +1,6 @@
 //! Releases: each apply set that changes something is recorded, so that the cluster can roll back to it.
 
-use super::{DeclaredSet, Done, OwnedObjects, find_release, object_outcomes};
+use super::{DeclaredSet, Done, OwnedObjects, object_outcomes};
 use crate::ids::{ContentId, PayloadId};
 use crate::model::{
     ContentKind, DeclaredService, ObjectKind, ObjectRef, Release, ReleaseOutcome, Service, ServiceSpec,
@@ -14,12 +14,12 @@ use crate::{level, rules::hidden};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// The release record for an apply set that changes the state from `before` to `after`.
+/// The release record for an apply set that changes the state from `before` to `after`. A rollback has a `target`.
 pub(super) fn record(
     before: &State,
     after: &State,
     set: &DeclaredSet,
-    rollback_to: Option<u64>,
+    target: Option<&Release>,
     now: Timestamp,
 ) -> Release {
     let changed = object_outcomes(before, after, set).into_iter().filter(|it| it.change != Done::Unchanged);
@@ -41,8 +41,8 @@ pub(super) fn record(
         add_omitted_objects(&mut set, &last.set, after);
     }
     let mut versions = inherit_specs(&mut set.services[declared_count..], before, &set.owner);
-    if let Some(target_release) = rollback_to.and_then(|to| find_release(before, &set.owner, Some(to)).ok()) {
-        history::contents::record_reverted(before, target_release, &mut set.contents);
+    if let Some(target) = target {
+        history::contents::record_reverted(before, target, &mut set.contents);
     }
     let overwritten = history::contents::overwritten(before, after, &set);
     let unnamed = set.services[declared_count..].iter().map(|service| service.spec.name.clone()).collect();
@@ -82,7 +82,7 @@ pub(super) fn record(
         number,
         at: now,
         author,
-        rollback_to,
+        rollback_to: target.map(|target| target.number),
         other_sources: super::other_sources::record(after, &set),
         set,
         index: 0,

@@ -4,7 +4,9 @@ use super::super::{AdmissionResult, Rejection, RequestOptions, uploads};
 use super::draft::{Draft, Entry};
 use super::{OwnedObjects, plan_release, release};
 use crate::ids::PayloadId;
-use crate::model::{DeclaredSet, QualifiedName, Release, ReleaseOutcome, Reversal, Service};
+use crate::model::{
+    DeclaredSet, Manifest, QualifiedName, Release, ReleaseOutcome, Reversal, RevisionCause, Service,
+};
 use crate::reconcile::history::{self, CanaryReversion, Selector, Standing, Target};
 use crate::reconcile::orchestrator::one_shot;
 use crate::state::{Change, State};
@@ -144,6 +146,7 @@ fn replace_withdrawn_versions(state: &State, release: &mut Release) {
     for name in release.withdrawn_services.clone() {
         let Some(source) = history::release_before_withdrawal(state, release, &name) else { continue };
         let Some(earlier) = release::declaration_in(source, &name) else { continue };
+        replace_workload_manifest(release, source, &name);
         let set = &mut release.set;
 
         let mut substitute = earlier.clone();
@@ -173,6 +176,20 @@ fn replace_withdrawn_versions(state: &State, release: &mut Release) {
     }
 }
 
+/// Gives a release the workload that `source` has, and the ConfigMaps, Secrets and claims that it lacks for that.
+fn replace_workload_manifest(release: &mut Release, source: &Release, service: &str) {
+    let Some(workload) = source.workload_manifest(service) else { return };
+    let is_needed = |manifest: &&Manifest| {
+        ["ConfigMap", "Secret", Manifest::CLAIM].contains(&manifest.kind.as_str())
+            && workload.json.contains(&format!("\"{}\"", manifest.name))
+            && !release.manifests.iter().any(|later| later.is_same_object(manifest))
+    };
+    let needed: Vec<_> = source.manifests.iter().filter(is_needed).chain([workload]).cloned().collect();
+
+    release.manifests.retain(|later| !later.is_workload_of(service));
+    release.manifests.extend(needed);
+}
+
 /// Whether a one-shot service has completed in the version that it has in `target`.
 fn has_completed(target: &Target<'_, Arc<Release>>, service: &Service) -> bool {
     let has_served = target.entry.version_of(service).and_then(|version| service.has_served(version));
@@ -187,6 +204,9 @@ fn rollback_set(state: &State, target: &Release, options: RequestOptions) -> Dec
         }
         unpin_external_data(state, &mut set);
     }
+    if options.keeps_scaling {
+        keep_later_scaling(state, &mut set);
+    }
     if target.index == 0 && set.compose.is_none() {
         // Earlier versions did not record whether a release came from `rswarm up`.
         let services = OwnedObjects::for_owner(state, &set.owner).services;
@@ -194,6 +214,24 @@ fn rollback_set(state: &State, target: &Release, options: RequestOptions) -> Dec
         set.compose.iter_mut().for_each(|project| project.anonymous_generation = 0);
     }
     set
+}
+
+fn keep_later_scaling(state: &State, set: &mut DeclaredSet) {
+    let Some(last) = state.releases_of(&set.owner).pop() else { return };
+    for declared in &mut set.services {
+        let Some(service) = state.service_by_name(&declared.spec.name) else { continue };
+        let Some(undone) = release::declaration_in(last, &declared.spec.name) else { continue };
+        let replicas = service.desired_spec().mode.replicas();
+        let later_records = service.records().into_iter().skip(1);
+        let mut successions = service.previous.iter().zip(later_records);
+        if let Some(replicas) = replicas.filter(|count| undone.spec.mode.replicas() != Some(*count))
+            && successions.any(|(old, new)| old.replaced_at >= last.at && new.cause == RevisionCause::Scale)
+            && !service.spec.mode.is_job()
+            && service.autoscale.is_none()
+        {
+            declared.spec.mode.resize(replicas);
+        }
+    }
 }
 
 /// Gives services the current data of external secrets and configs. No release has changed it, and the earlier data may

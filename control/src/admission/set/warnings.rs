@@ -1,7 +1,7 @@
 //! Warnings about a stack deployment or rollback as a whole.
 
 use super::{Done, OwnedObjects};
-use crate::model::{ContentKind, DeclaredSet, ObjectKind};
+use crate::model::{CERTIFICATE_LABEL, ContentKind, DeclaredSet, ObjectKind};
 use crate::reconcile::history::{self, Selector};
 use crate::state::State;
 
@@ -58,6 +58,9 @@ pub fn stack_warnings(state: &State, set: &DeclaredSet) -> Vec<String> {
     });
     let mut warnings: Vec<String> = rotated
         .map(|spec| {
+            if spec.labels.contains_key(CERTIFICATE_LABEL) {
+                return format!("secret {} keeps its certificate, which is newer than this release's", spec.name);
+            }
             format!(
                 "{0} {1} uses the value from `rswarm {0} update`, which is newer than this release's; update the \
                 project's files to match",

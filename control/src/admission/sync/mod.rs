@@ -185,7 +185,7 @@ pub(super) fn apply_action(
             changes = set::synced::undo_first_deployment(state, stack, now)?;
         }
         SyncAction::Restore { stack, release } if sync.stacks.contains_key(stack) => {
-            let options = RequestOptions { has_default_target: true, ..options };
+            let options = RequestOptions { has_default_target: true, keeps_scaling: true, ..options };
             changes = set::rollback(state, stack, Some(*release), options, now)?.0;
         }
         SyncAction::Restore { stack, .. } => {

@@ -2,13 +2,18 @@
 
 use super::pruning::{missing_stacks, removed_stacks};
 use super::{Commit, Manifests, StackSource, conflicting_claim, manifests, sanitize, stack_needs_deploy};
-use crate::admission::{OwnedObjects, objects_by_owner};
-use crate::model::{DeclaredSet, GitSync, Manifest, Mount, Service, ServiceSpec, local_name, short_commit};
+use crate::admission::{OwnedObjects, Request, admit, objects_by_owner};
+use crate::model::{
+    DeclaredSet, GitSync, Manifest, Mount, Namespace, Service, ServiceSpec, local_name, namespace_of,
+    short_commit,
+};
+use crate::reconcile::namespaces;
 use crate::reconcile::volumes::describe_renamed_volume;
 use crate::rules::volume_use::has_anonymous_volumes;
-use crate::state::State;
+use crate::state::{Change, State};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
+use std::sync::Arc;
 
 /// A commit that removes at most this many objects never counts as a mass removal, which needs confirmation.
 const UNCONFIRMED_REMOVALS_MAX: usize = 2;
@@ -29,7 +34,8 @@ pub fn confirmation(state: &State, sync: &GitSync, commit: &Commit) -> Option<St
         .or_else(|| describe_lost_value(state, &owned, sync, commit))
         .or_else(|| describe_service_move(&owned, sync, commit))
         .or_else(|| describe_workload_move(state, sync, commit))
-        .or_else(|| describe_removals(state, &owned, sync, commit));
+        .or_else(|| describe_removals(state, &owned, sync, commit))
+        .or_else(|| describe_quota_takeover(state, sync, commit));
     let effects = Vec::from_iter(
         downgrade.into_iter().chain(removal).chain(describe_volume_rename(state, sync, commit)),
     )
@@ -161,6 +167,50 @@ fn describe_workload_move(state: &State, sync: &GitSync, commit: &Commit) -> Opt
             source.path
         ))
     })
+}
+
+/// Describes a service that would be removed before the commit has succeeded, because the quota has no room for the old
+/// and the new services together.
+fn describe_quota_takeover(state: &State, sync: &GitSync, commit: &Commit) -> Option<String> {
+    let namespace =
+        state.namespace(namespace_of(&sync.name)).filter(|namespace| !namespace.quota.is_empty())?;
+    let sources = commit.stacks.iter().filter(|source| {
+        sync.spec.prune && source.manifests.is_none() && stack_needs_deploy(sync, &source.name, &commit.id)
+    });
+    let sets: Vec<_> = sources.filter_map(|source| source.set.as_ref()).collect();
+    let removed = removed_stacks(state, sync, commit);
+    let is_dropped = |service: &&Arc<Service>| {
+        let Some(owner) = service.declaration.as_ref().map(|declaration| &declaration.owner) else {
+            return false;
+        };
+        let lacks_it = |set: &&DeclaredSet| {
+            set.owner == *owner && set.services.iter().all(|kept| kept.spec.name != service.spec.name)
+        };
+        service.run_of.is_none() && (removed.contains(&owner.as_str()) || sets.iter().any(lacks_it))
+    };
+    state.services().find(is_dropped)?;
+
+    let now = state.cluster_time();
+    let unlimited = Namespace { quota: BTreeMap::new(), ..Namespace::clone(namespace) };
+    let lift = Change::SetNamespace {
+        name: namespace.name.clone(),
+        version: namespace.version,
+        namespace: Some(Box::new(unlimited)),
+    };
+    let mut peak = state.after([&lift], now).ok()?;
+    for set in &sets {
+        let set =
+            DeclaredSet { origin: sync.spec.origin(&commit.id), prune: true, ..DeclaredSet::clone(set) };
+        if let Ok((changes, _)) = admit(&peak, &Request::ApplySet(set), now) {
+            peak = peak.after(&changes, now).ok()?;
+        }
+    }
+    namespaces::check_quotas(state, &peak, namespace).err()?;
+    let old = &peak.services().find(is_dropped)?.spec.name;
+    Some(format!(
+        "removes service {old} before the new ones run, because the quota of namespace {} has no room for both",
+        namespace.name
+    ))
 }
 
 /// Describes a renamed volume that would start empty. This needs confirmation, because nobody reads the warnings of an

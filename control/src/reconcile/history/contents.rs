@@ -5,7 +5,8 @@
 
 use crate::ids::PayloadId;
 use crate::model::{
-    ContentKind, ContentSpec, ContentVersion, DeclaredSet, ObjectRef, Release, ReleaseOutcome,
+    CERTIFICATE_LABEL, ContentKind, ContentSpec, ContentVersion, DeclaredSet, ObjectRef, Release,
+    ReleaseOutcome,
 };
 use crate::state::State;
 use std::sync::Arc;
@@ -26,7 +27,11 @@ pub(crate) fn revert(state: &State, target: &Release, spec: &ContentSpec) -> Con
     if let Some(content) = recreated {
         return ContentReversion { applied: content.current_version().1.payload, recorded: spec.payload };
     }
-    if let Some(last) = rotated_value(state, owner, spec).and(last_declared(state, owner, spec)) {
+    // An earlier certificate may have expired, so its renewal counts as a rotation.
+    let is_certificate = spec.labels.contains_key(CERTIFICATE_LABEL)
+        && state.content_by_name(spec.kind, &spec.name).is_some_and(|content| content.is_certificate());
+    let is_kept = is_certificate || rotated_value(state, owner, spec).is_some();
+    if let Some(last) = last_declared(state, owner, spec).filter(|_| is_kept) {
         return ContentReversion { applied: last.payload, recorded: last.payload };
     }
     let applied = overwritten_since(state, target, spec.kind, &spec.name).unwrap_or(spec.payload);

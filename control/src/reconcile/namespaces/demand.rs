@@ -92,7 +92,7 @@ pub(crate) fn volume_names(state: &State, namespace: &str) -> BTreeSet<String> {
 }
 
 /// Rejects growth beyond a quota. Returns whether anything grows in a namespace that has quotas.
-pub(super) fn check_quotas(before: &State, after: &State, namespace: &Namespace) -> Result<bool, Rejection> {
+pub(crate) fn check_quotas(before: &State, after: &State, namespace: &Namespace) -> Result<bool, Rejection> {
     if namespace.quota.is_empty() {
         return Ok(false);
     }

@@ -13,7 +13,7 @@ mod removal;
 pub use crate::reconcile::quota::Amounts;
 pub use action::NamespaceAction;
 pub use demand::{check_new_volume, demand, record_volume_bytes};
-pub(crate) use demand::{exhausted_quotas, volume_names};
+pub(crate) use demand::{check_quotas, exhausted_quotas, volume_names};
 pub use hosts::{check_certificates, is_reserved_port};
 pub use limits::Limits;
 pub use policy::check_image;
@@ -101,8 +101,8 @@ pub(crate) fn check(state: &State, changes: &[Change]) -> Result<Vec<Change>, Re
     };
     for name in affected {
         let namespace = find_namespace(&after, name)?;
-        let grows = demand::check_quotas(state, &after, &namespace)
-            .map_err(|it| add_defaults_hint(state, changes, it))?;
+        let grows =
+            check_quotas(state, &after, &namespace).map_err(|it| add_defaults_hint(state, changes, it))?;
         if grows || name != DEFAULT_NAMESPACE && changes.iter().any(is_creation) {
             touched.insert(name);
         }

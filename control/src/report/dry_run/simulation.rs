@@ -4,7 +4,7 @@ use super::{PeakReservation, node_reservations};
 use crate::dispatch::affected_nodes::{self, AffectedNodes};
 use crate::ids::{NodeId, ServiceId};
 use crate::leader::control_loop::ControlLoop;
-use crate::model::{Desired, Health, NodeStatus, Observed, Resources, Service};
+use crate::model::{Desired, Health, NodeStatus, Observed, Release, ReleaseOutcome, Resources, Service};
 use crate::reconcile::liveness::Heartbeats;
 use crate::state::{Change, Proposal, Report, StaleProposal, State};
 use crate::time::Timestamp;
@@ -128,7 +128,7 @@ impl Simulation {
     /// Runs reconcile passes until nothing is left to do. Returns whether that point was reached.
     pub(super) fn run_to_completion(&mut self) -> bool {
         let end = self.started_at.after(SIMULATED_TIME_MAX);
-        if self.disable_schedules().is_err() {
+        if self.disable_schedules().and_then(|()| self.close_earlier_releases()).is_err() {
             return false;
         }
         for _ in 0..RECONCILE_PASSES_MAX {
@@ -185,6 +185,32 @@ impl Simulation {
             policy: None,
         });
         let changes: Vec<Change> = cron_jobs.chain(backups).collect();
+        if changes.is_empty() { Ok(()) } else { self.commit(changes) }
+    }
+
+    /// Keeps unfinished releases from pruning, which they would do because simulated tasks never fail. One with a canary
+    /// stays open, since the request may promote that.
+    fn close_earlier_releases(&mut self) -> Result<(), StaleProposal> {
+        let has_canary = |release: &Release| {
+            let mut services = release
+                .set
+                .services
+                .iter()
+                .filter_map(|declared| self.state.service_by_name(&declared.spec.name));
+            services.any(|service| self.earlier_canaries.contains(&service.id))
+        };
+        let open = self.state.releases().filter(|release| {
+            matches!(release.outcome, Some(ReleaseOutcome::InProgress | ReleaseOutcome::Failed))
+                && !has_canary(release)
+        });
+        let changes: Vec<_> = open
+            .map(|release| Change::SetOutcome {
+                owner: release.set.owner.clone(),
+                index: release.index,
+                outcome: ReleaseOutcome::Superseded,
+                reason: String::new(),
+            })
+            .collect();
         if changes.is_empty() { Ok(()) } else { self.commit(changes) }
     }
 

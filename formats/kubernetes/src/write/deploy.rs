@@ -43,6 +43,7 @@ impl Planner<'_> {
         let changed_contents =
             Vec::from_iter(contents.iter().filter(|content| self.is_content_changed(content)));
 
+        let names = workloads.iter().map(|workload| workload.service.spec.name.clone()).collect();
         let mut sets = ApplySets::new();
         let mut last = Vec::new();
         for workload in workloads {
@@ -81,9 +82,7 @@ impl Planner<'_> {
             let is_deployment = local_name(&set.owner) == self.write.stack
                 && self.write.sync != Some(SyncWrite::DriftCorrection);
             let is_edit = !is_deployment && self.state.sync_of_manifests(&set.owner).is_some();
-            if is_edit {
-                super::hooks::forget_deleted_hooks(self.state, &mut set);
-            }
+            super::hooks::forget_deleted_hooks(self.state, &names, is_edit, &mut set);
             let options = RequestOptions {
                 is_edit,
                 data: if self.write.abandons_data { DataPolicy::Abandon } else { DataPolicy::default() },

@@ -13,7 +13,8 @@ use crate::resource::Resource;
 use crate::status;
 use crate::translate::{namespace::granted_roles, service_name};
 use rswarm_control::admission::{Done, Rejection};
-use rswarm_control::model::{DEFAULT_NAMESPACE, Manifest, local_name, qualify};
+use rswarm_control::leader::sync::is_rolled_back;
+use rswarm_control::model::{DEFAULT_NAMESPACE, Manifest, ObjectKind, ObjectRef, local_name, qualify};
 use rswarm_control::util::spelling::sanitize_for_display;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -261,7 +262,14 @@ impl Planner<'_> {
         let is_explicit =
             self.write.field_manager.as_ref().is_some_and(|manager| manager.name.starts_with("kubectl-set"));
         let failed = stored.revisions.iter().nth_back(1).zip(object.pod_template());
-        stored.is_reverted
+        let name = stored::service_of(stored);
+        let is_rolled_back_by_sync = self.state.sync_of_manifests(&stored.owner).is_some_and(|(_, stack)| {
+            let rollback = self.state.releases_of(&stored.owner).pop().filter(|_| is_rolled_back(stack));
+            rollback.is_some_and(|rollback| {
+                rollback.change_of(ObjectRef::new(ObjectKind::Service, &name)).is_some()
+            }) && !stack.drift.contains(&stored.reference())
+        });
+        (stored.is_reverted || is_rolled_back_by_sync)
             && self.effect == Some(crate::operation::Effect::RollBack)
             && !is_explicit
             && failed.is_some_and(|(failed, template)| failed.hash == revision_hash(self.state, &template))

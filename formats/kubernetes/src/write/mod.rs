@@ -196,6 +196,16 @@ impl Write {
         (has_manifests || restores_manifests).then(|| write(owner))
     }
 
+    /// If Compose files prune a stack's manifests, the write that deletes those with ports and routes.
+    fn deletion_of_routes(&self, state: &State) -> Option<Self> {
+        let Request::ApplySet(set) = self.stack_change.as_ref()?.inner() else { return None };
+        let manifests = state.manifests_of(QualifiedName::normalize(&set.owner));
+        let routes = manifests
+            .filter(|manifest| ["Service", "Ingress", "HTTPRoute"].contains(&manifest.kind.as_str()));
+        let deletions: Vec<_> = routes.map(|manifest| (key_of(manifest), None)).collect();
+        (!deletions.is_empty()).then(|| Self { deletions, stack_change: None, ..self.clone() })
+    }
+
     /// Fills in the namespace of each object, and checks that the caller may write to it. [`plan`] checks an
     /// operator's write by its effect.
     pub fn authorize(&mut self, caller: &Caller) -> Result<(), Rejection> {
@@ -306,7 +316,13 @@ pub fn plan(
     let mut written_through = BTreeMap::new();
     if let Some(request) = &write.stack_change {
         plan.steps.push(Request::clone(request).into());
-        let after = preview_batch(state, caller, &plan.steps, now)?;
+        let after = preview_batch(state, caller, &plan.steps, now).or_else(|conflict| {
+            // The stack's Services and Ingresses may have given what the request needs to a workload outside it.
+            let Some(deletion) = write.deletion_of_routes(state) else { return Err(conflict) };
+            let first = self::plan(state, caller, &deletion, now, wall).map_err(|_| conflict.clone())?.steps;
+            plan.steps.splice(..0, first);
+            preview_batch(state, caller, &plan.steps, now).map_err(|_| conflict)
+        })?;
         plan.steps.extend(through::reflect_kept_values(&after, caller, request, now)?);
     } else if let Some(change) = &write.native_change {
         let reflection = through::reflect(state, caller, &write.namespace, change, now)?;

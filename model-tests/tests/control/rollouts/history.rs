@@ -208,3 +208,33 @@ fn a_rotation_that_was_rolled_back_does_not_return_with_the_next_deployment() {
     shop.run(with_password(project(2, "done", "app")), 30);
     assert_eq!(shop.password_of("web"), "good");
 }
+
+#[test]
+fn a_rollback_keeps_a_renewed_certificate_unless_it_restores_secrets() {
+    for (restores_secrets, expected) in [(false, "renewed"), (true, "expired")] {
+        let mut shop = Shop::new();
+        for (mark, certificate) in [(1, "expired"), (2, "renewed")] {
+            let upload =
+                shop.world.submit(&Request::AddPayload(RedactedBytes(certificate.as_bytes().into())));
+            let Ok(RequestResult::Payload(payload)) = upload else { panic!("{upload:?}") };
+            let contents = vec![ContentSpec {
+                kind: ContentKind::Secret,
+                name: "site".into(),
+                labels: [(CERTIFICATE_LABEL.to_owned(), String::new())].into(),
+                template: false,
+                payload,
+            }];
+            shop.run(Request::ApplySet(DeclaredSet { contents, ..project(mark, "done", "app") }), 30);
+        }
+        shop.run(
+            stack_rollback(None)
+                .with_options(RequestOptions { restores_secrets, ..RequestOptions::default() }),
+            30,
+        );
+
+        let state = &shop.world.state;
+        let (_, current) = state.content_by_name(ContentKind::Secret, "site").unwrap().current_version();
+        assert_eq!(&*state.payload(current.payload).unwrap().bytes.0, expected.as_bytes());
+        assert_eq!(shop.running("web"), [1, 1]);
+    }
+}

@@ -7,6 +7,7 @@ use crate::object::ObjectKey;
 use crate::translate::Workload;
 use crate::write::Planner;
 use rswarm_control::admission::{Authority, BatchStep, Request, resolve_declared};
+use rswarm_control::state::State;
 use std::sync::Arc;
 
 /// The difference of a workload that a rollback has given earlier values of its ConfigMaps or Secrets.
@@ -42,9 +43,18 @@ impl Planner<'_> {
             .is_some_and(|old| !old.is_reconciled);
         let derived = DERIVED.into_iter().filter(|name| !known.contains(name) && !changed.contains(name));
         let adjustable = derived.chain(ENDPOINT).filter(|_| deployed.cron.is_none() && !is_migration);
-        let adjusted = previous
+        let mut adjusted = previous
             .map(|previous| WorkloadSettings::translated(previous).differences(&translated, adjustable))
             .unwrap_or_default();
+        // A waiting update that the change has canceled may have had the endpoints of new Services.
+        let is_waiting = |state: &State| {
+            state
+                .service_by_name(&workload.service.spec.name)
+                .is_some_and(|service| service.pending.is_some())
+        };
+        if is_waiting(self.baseline) && !is_waiting(self.state) {
+            adjusted.extend(deployed.differences(&translated, ["endpoints"]));
+        }
 
         // A blocked workload has no complete translation, and `status` lists it anyway.
         if let Ok(spec) = resolve_declared(self.state, &workload.service)
