@@ -1,6 +1,7 @@
 //! The laws that compare two futures of one world.
 
 use crate::history::{Key, Step};
+use crate::image::Image;
 use crate::law::{Cause, Law};
 use crate::observation::{Cluster, Exit, Reply};
 use crate::oracle::Oracle;
@@ -40,7 +41,10 @@ pub fn check_whole_stack(oracle: &mut Oracle, cluster: &Simulated, step: &Step, 
     let replaces_all =
         matches!(step.verb, Verb::Up | Verb::StackDeploy) && step.has(Key::Prune) && !step.has(Key::Profile);
     let is_documented = DOCUMENTED_REJECTIONS.iter().any(|(part, _)| reply.text.contains(part));
-    if !replaces_all || reply.exit != Exit::Rejected || is_documented {
+    // A one-off container has its own share of the quota, which pruning does not free.
+    let is_crowded_out =
+        reply.text.contains("quota") && oracle.services().any(|(_, spec)| spec.image == Image::ONE_OFF);
+    if !replaces_all || is_crowded_out || reply.exit != Exit::Rejected || is_documented {
         return;
     }
     let is_accepted = |removes_stack: bool| {

@@ -36,6 +36,8 @@ words! {
         Errors = "errors",
         /// Works for a while after its first start, and crashes ever after.
         Late = "late",
+        /// Cannot be pulled.
+        Missing = "missing",
     }
 }
 
@@ -62,7 +64,7 @@ impl Image {
     }
 
     pub fn fails_at_once(self) -> bool {
-        matches!(self.version.behavior, Behavior::Crash | Behavior::Unhealthy)
+        matches!(self.version.behavior, Behavior::Crash | Behavior::Unhealthy | Behavior::Missing)
     }
 
     pub fn is_server(self) -> bool {

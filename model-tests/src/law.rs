@@ -46,6 +46,8 @@ words! {
         BackupElsewhere = "data.backup-elsewhere",
         /// A service that answered keeps answering, unless its update policy or a fault allows a gap.
         KeepsAnswering = "availability.keeps-answering",
+        /// An image that cannot be pulled stops no container, unless Kubernetes would or its successor needs the room.
+        PullsFirst = "availability.pulls-first",
         /// A Service's node port and its Ingress lead to the containers of its workloads that answer, and to no others.
         Routes = "availability.routes",
         /// A service that has a working version and working machines answers again.

@@ -17,8 +17,9 @@ const SYNC_SEEDS: Range<u64> = 618..658;
 
 /// The histories in a directory, by name.
 fn saved(directory: &str) -> BTreeMap<String, Vec<Step>> {
-    let files =
-        fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("histories").join(directory)).unwrap();
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("histories").join(directory);
+    // Git keeps no empty directory.
+    let files = directory.exists().then(|| fs::read_dir(directory).unwrap()).into_iter().flatten();
     let read = |path: &Path| {
         let steps = history::parse(&fs::read_to_string(path).unwrap()).unwrap();
         (path.file_stem().unwrap().to_string_lossy().into_owned(), steps)

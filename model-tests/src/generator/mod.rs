@@ -83,10 +83,12 @@ impl Generator {
             } else {
                 &[DEFAULT_NAMESPACE]
             };
+        let favorites = verbs.sample(&mut random, verbs.len().div_ceil(6)).copied().collect();
+        let defect = *DEFECTS.choose(&mut random).expect("there are some");
         Self {
-            favorites: verbs.sample(&mut random, verbs.len().div_ceil(6)).copied().collect(),
+            favorites,
             verbs,
-            defect: *DEFECTS.choose(&mut random).expect("there are some"),
+            defect: if has_failing_registry(seed) { Behavior::Missing } else { defect },
             namespace: namespaces.choose(&mut random).expect("there are some"),
             owns_secrets: random.random_bool(0.5),
             has_developer: features.contains(&Feature::Roles) && random.random_bool(0.25),
@@ -271,6 +273,11 @@ fn choose_features(seed: u64, random: &mut StdRng) -> BTreeSet<Feature> {
 /// has two turns without them.
 fn has_manifests(seed: u64) -> bool {
     seed >= 2 * pairs_of(Feature::ALL).len() as u64 && seed % 5 < 2
+}
+
+/// Whether most of a history's broken images cannot be pulled. They hide all that happens after a start, so this is rare.
+fn has_failing_registry(seed: u64) -> bool {
+    seed % 11 == 10
 }
 
 /// A verb that is accepted, or is of interest, only soon after such a step.

@@ -5,7 +5,8 @@ use crate::history::{Key, Step, TEAM, TRIAL};
 use crate::image::{Image, PRIVATE_VALUE, SECRET_PREFIX};
 use crate::law::{Cause, Law};
 use crate::observation::{Exit, Reply, Snapshot, Spec};
-use crate::verb::{Role, Verb};
+use crate::verb::{Effect, Role, Verb};
+use rswarm_control::model::CLUSTER_NETWORK;
 
 impl Oracle {
     pub(super) fn record_roles(&mut self, step: &Step) {
@@ -45,11 +46,14 @@ impl Oracle {
             // The network `host` may be the host's, which needs more (host-access.md).
             let is_host_access = reply.text.contains("`network=host`")
                 || self.has_host_access && reply.text.contains("host access");
+            // Only a cluster admin creates a workload on the network of all namespaces (kubernetes-networking.md).
+            let recreates_workload = step.verb.facts().effect == Effect::Rollback
+                && reply.text.contains(&format!("may not join network {CLUSTER_NETWORK}"));
             self.check(
                 Law::RoleSuffices,
                 &step.target,
                 cause,
-                reply.exit != Exit::Denied || is_host_access,
+                reply.exit != Exit::Denied || is_host_access || recreates_workload,
                 message,
             );
         }

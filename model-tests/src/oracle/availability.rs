@@ -11,8 +11,6 @@ use crate::verb::Verb;
 use rswarm_control::model::{DEFAULT_NAMESPACE, namespace_of};
 use std::collections::BTreeSet;
 
-/// The word for a service whose successor does not fit beside it into their namespace's quota.
-const FULL_QUOTA: &str = "full-quota";
 /// The word for a service that a commit has moved to another stack.
 const MOVED: &str = "moved";
 
@@ -61,20 +59,29 @@ impl Oracle {
         // A change of mode recreates the service.
         let is_update = old.is_some_and(|old| old.replicas.is_some() == new.replicas.is_some());
         record.may_have_gap |= allows_gap(new) || !is_update;
+        record.is_recreated = !is_update;
         record.silent_since = now;
+        if new.image.version.behavior == Behavior::Missing && !record.answers.is_empty() {
+            *self.verdicts.applied.entry(Law::PullsFirst).or_default() += 1;
+        }
     }
 
     /// Judges a service that has not answered for a long time.
     pub(super) fn check_recovery(&mut self, service: &str, spec: &Spec) {
         let has_machines =
             self.machines.off.is_empty() && self.now > self.machines.recovered_at && self.has_all_nodes();
-        // As in Compose, a stopped service starts again only once its dependency is healthy.
+        // As in Compose, a new or stopped service starts only once its dependency is healthy.
         let web = self.ledger.services.get(&format!("{}_{}", object_of(service), Key::Web.word()));
+        let is_new = !self.ledger.services[service].has_answered;
         let awaits_dependency = service.ends_with(Key::Api.word())
-            && self.has_met(service, Verb::ComposeStop)
+            && (is_new || self.has_met(service, Verb::ComposeStop))
             && self.meetings.words_of(service).contains(Key::ApiAfterWeb.word())
             && web.is_some_and(|web| {
-                web.spec.as_ref().is_some_and(|spec| web.answers.is_empty() || !spec.image.is_good())
+                web.spec.as_ref().map_or(is_new, |spec| {
+                    web.answers.is_empty()
+                        || !spec.image.is_good()
+                        || spec.has_canary && web.stable != Some(spec.image)
+                })
             });
         let may_start = self.has_data(spec) && !awaits_dependency;
         // A service that has never started keeps waiting, whatever image it is given.
@@ -84,25 +91,17 @@ impl Oracle {
             .iter()
             .filter(|(image, _)| **image == spec.image || !record.has_answered)
             .filter_map(|(_, version)| version.migration.as_ref())
-            .any(|migration| !self.ever_completed.contains(migration));
+            .any(|migration| {
+                let has_failed = self.ledger.services.get(&migration.0).is_some_and(|run| run.has_failed_run);
+                !self.ever_completed.contains(migration) || has_failed && !record.has_answered
+            });
         let record = self.record(service);
         // Kubernetes keeps the old ReplicaSet of a rollout that does not progress.
         let keeps_old = spec.volume.is_none() && spec.replicas.is_some() && record.has_old_replica_set;
         let has_served = record.version(spec.image).served > Served::No && !awaits_migration;
         let has_version = spec.image.is_good() && has_served || spec.image.fails_at_once() && keeps_old;
-        let lacks_address = self
-            .previous
-            .problems
-            .iter()
-            .any(|problem| problem.starts_with(service) && problem.contains("no free address"));
-        let has_canary = self.previous.problems.iter().any(|problem| problem.contains("waits for promotion"));
-        let note = match (lacks_address, has_canary) {
-            (true, _) => " on a full network",
-            (false, true) => " while a canary waits for promotion",
-            (false, false) => "",
-        };
         self.check_service(Law::Recovers, service, !(has_machines && may_start && has_version), || {
-            format!("stays down with {}{note}", spec.image)
+            format!("stays down with {}", spec.image)
         });
     }
 
@@ -118,9 +117,7 @@ impl Oracle {
         let is_early = is_failing && !web.answers.is_empty() && old.ports.is_empty() && old.volume.is_none();
         let holds = if is_declared { !self.record(service).is_handmade } else { !is_early };
         let declared = self.repository.values().flat_map(Step::requested_images).map(|(name, _)| name);
-        if !holds && self.is_quota_full(file.namespace(), &Vec::from_iter(declared)) {
-            self.meetings.mark(service, FULL_QUOTA);
-        }
+        let holds = holds || self.may_free_quota(file.namespace(), &Vec::from_iter(declared));
         let note = if is_declared { ", although git declares it" } else { "" };
         self.check(Law::RemovesLast, service, Cause::Sync, holds, || format!("{service} is removed{note}"));
     }
@@ -132,6 +129,7 @@ impl Oracle {
             && old.image.is_server()
             && !is_needed
             && !self.has_met(&step.target, Verb::Apply)
+            && !self.meetings.words_of(&step.target).contains(Key::Manifests.word())
         {
             let web = self.record(&step.service(Key::Web));
             let fails = !web.answers.is_empty()
@@ -144,8 +142,11 @@ impl Oracle {
     }
 
     pub(super) fn record_move(&mut self, step: &Step) {
-        if step.verb == Verb::Quota {
-            self.ledger.quota = Some(step.argument());
+        match step.verb {
+            Verb::Quota => self.ledger.quota = Some(step.argument()),
+            Verb::SyncAdd | Verb::SyncConfirm => self.is_commit_confirmed = true,
+            Verb::Push | Verb::PushRemoval | Verb::PushReadme => self.is_commit_confirmed = false,
+            _ => {}
         }
         let source = step.source_stack().and_then(|stack| self.repository.get(&stack));
         let Some(source) = source.filter(|file| file.has(Key::Web)) else { return };
@@ -171,23 +172,23 @@ impl Oracle {
         });
         let Some(service) = moved_now.or(moved_before) else { return };
 
-        let holds = self.record(&service).spec.is_some();
-        if !holds && self.is_quota_full(step.namespace(), &[]) {
-            self.meetings.mark(&service, FULL_QUOTA);
-        }
+        let is_kept = self.record(&service).spec.is_some();
+        let holds = is_kept || self.may_free_quota(step.namespace(), &[]);
         self.check_service(Law::RemovesLast, &service, holds, || {
             "is removed before its successor runs".into()
         });
-        self.kept_service = holds.then_some(service);
+        self.kept_service = is_kept.then_some(service);
     }
 
-    /// Whether a namespace's quota has no room for the services that the current step has removed, and the
-    /// `planned` ones.
-    fn is_quota_full(&self, namespace: &str, planned: &[String]) -> bool {
+    /// Whether a user has confirmed a commit, and its namespace's quota has no room for both the services that the
+    /// current step has removed and the `planned` ones.
+    fn may_free_quota(&self, namespace: &str, planned: &[String]) -> bool {
         let names: BTreeSet<_> =
             self.services().map(|(name, _)| name).chain(&self.command.touched).chain(planned).collect();
         let count = names.iter().filter(|name| namespace_of(name) == namespace).count();
-        namespace != DEFAULT_NAMESPACE && self.ledger.quota.is_some_and(|quota| count > quota)
+        self.is_commit_confirmed
+            && namespace != DEFAULT_NAMESPACE
+            && self.ledger.quota.is_some_and(|quota| count > quota)
     }
 
     pub(super) fn check_routes(&mut self, step: &Step, snapshot: &Snapshot) {
@@ -195,21 +196,31 @@ impl Oracle {
             let expected: BTreeSet<_> =
                 front.workloads.iter().flat_map(|workload| self.record(workload).answers.clone()).collect();
             let wrong = front.answers.iter().find(|images| **images != expected);
-            let has_canary = front.workloads.iter().any(|workload| {
-                self.record(workload).spec.as_ref().is_some_and(|spec| spec.has_canary)
-                    || self.has_met(workload, Verb::ServicePromote)
-            });
-            let has_surplus =
-                front.workloads.len() > 1 && wrong.is_some_and(|images| images.is_superset(&expected));
-            let note = if has_canary && has_surplus { ", and so to a standby task" } else { "" };
             self.check_state(Law::Routes, name, step, wrong.is_none(), || {
                 let list =
                     |images: &BTreeSet<Image>| Vec::from_iter(images.iter().map(Image::to_string)).join(" ");
-                format!(
-                    "leads to [{}] instead of [{}]{note}",
-                    wrong.map(list).unwrap_or_default(),
-                    list(&expected)
-                )
+                format!("leads to [{}] instead of [{}]", wrong.map(list).unwrap_or_default(), list(&expected))
+            });
+        }
+    }
+
+    /// Judges the last container that answered, once it has stopped.
+    fn check_pulls_first(&mut self, service: &str, last: Image) {
+        let record = &self.ledger.services[service];
+        let Some(spec) = &record.spec else { return };
+        let has_other_reason = spec.replicas == Some(0)
+            || spec.is_autoscaled
+            || spec.volume.is_some() && self.has_met(service, Verb::VolumeMove)
+            || !last.is_good()
+            || record.is_recreated
+            || record.versions.get(&last).is_some_and(|version| version.is_aborted_canary)
+            || self.previous.workloads.contains_key(service)
+            || self.is_crowded
+            || self.has_fault()
+            || !self.ledger.drained.is_empty();
+        if spec.image.version.behavior == Behavior::Missing && !has_other_reason {
+            self.check_service(Law::PullsFirst, service, false, || {
+                format!("has stopped answering with {last}")
             });
         }
     }
@@ -223,6 +234,10 @@ impl Oracle {
             return;
         }
         record.silent_since = now;
+        if record.answers.is_empty() {
+            self.check_pulls_first(service, before[0]);
+        }
+        let record = self.record(service);
         if record.spec.is_some() && !record.may_have_gap {
             let holds = !record.answers.is_empty();
             self.check_service(Law::KeepsAnswering, service, holds, || {

@@ -65,15 +65,17 @@ impl Oracle {
         self.command.left_volumes.extend(left.filter(|_| request.is_some() && !self.machines.is_restored));
     }
 
-    /// Resuming a cluster again starts the volumes empty that have been waiting since (recovery.md).
+    /// A resumed cluster knows of no backups but those of its policies. Resuming it again starts the volumes empty that
+    /// have been waiting since (recovery.md).
     pub(super) fn record_resumption(&mut self, step: &Step) {
-        if step.verb == Verb::ClusterResume && self.machines.is_restored && !self.volumes.are_backups_held {
-            let has_copy =
-                |volume: &String| self.previous.volumes.get(volume).is_some_and(|homes| !homes.is_empty());
-            self.volumes
-                .off_site
-                .retain(|volume| has_copy(volume) || !self.previous.backup_destinations.contains_key(volume));
+        if step.verb != Verb::ClusterResume || !self.machines.is_restored {
+            return;
         }
+        let is_first = self.volumes.are_backups_held;
+        self.volumes.off_site.retain(|volume| {
+            let has_copy = self.previous.volumes.get(volume).is_some_and(|homes| !homes.is_empty());
+            has_copy || is_first && self.previous.backup_destinations.contains_key(volume)
+        });
     }
 
     pub(super) fn check_volume_switches(&mut self, step: &Step, reply: &Reply) {

@@ -50,7 +50,7 @@ impl Oracle {
         if !image.is_server() {
             let has_completed = self.ledger.completed.remove(&(service.clone(), *image));
             let record = self.record(service);
-            record.completed_since_backup = None;
+            record.restored_as_completed = None;
             record.last_run = Some(*image);
             let is_requested = record.may_rerun.take_if(|requested| requested == image).is_some();
             let cause = record.unstarted_rollback.take().unwrap_or(record.cause);
@@ -66,6 +66,7 @@ impl Oracle {
         if image.is_server() || is_removed {
             return;
         }
+        self.record(service).has_failed_run = end == End::Failed;
         if end == End::Completed {
             self.ever_completed.insert((service.clone(), *image));
             self.ledger.completed.insert((service.clone(), *image));

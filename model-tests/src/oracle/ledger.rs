@@ -44,10 +44,10 @@ pub(super) struct Record {
     pub pushed: BTreeSet<Image>,
     /// The image of a commit that the restored cluster has yet to see.
     pub pushed_since_backup: Option<Image>,
-    /// The image of a commit that waits for a paused sync.
+    /// The image of a commit that waits for a paused sync, or for the rollback of the one before.
     pub queued: Option<Image>,
-    /// The one-shot program that was unfinished in the restored backup, and whose node has seen it complete.
-    pub completed_since_backup: Option<Image>,
+    /// The one-shot program that had completed before a restore or a rollback brought its service back.
+    pub restored_as_completed: Option<Image>,
     /// The one-shot image that someone has asked to run, even if it has completed.
     pub may_rerun: Option<Image>,
     /// The one-shot image that has started last.
@@ -64,6 +64,14 @@ pub(super) struct Record {
     pub silent_since: Duration,
     /// Whether anything since the last complete rollout allows a gap in the answers.
     pub may_have_gap: bool,
+    /// Whether its last change has created it, or given it another mode.
+    pub is_recreated: bool,
+    /// The images that had served before it was removed. Its stack's releases outlast it.
+    pub served_before_removal: BTreeSet<Image>,
+    /// The image that an automatic rollback has undone, until another command names the service.
+    pub rolled_back_from: Option<Image>,
+    /// Whether its last one-shot run has failed.
+    pub has_failed_run: bool,
     /// Whether a user has ever set its replicas to zero.
     pub was_stopped: bool,
     /// Whether the last command has succeeded, and nothing has happened since.

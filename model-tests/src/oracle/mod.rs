@@ -19,7 +19,7 @@ use crate::law::{Cause, Law, Verdicts, Violation};
 use crate::meetings::{Meetings, object_of};
 use crate::observation::{Event, Exit, Reply, Snapshot, Spec};
 use crate::verb::{Target, Verb};
-use ledger::{Ledger, Record};
+use ledger::{Ledger, Record, Served};
 use rswarm_control::model::{local_name, namespace_of, qualify};
 use scope::Change;
 use std::collections::{BTreeMap, BTreeSet};
@@ -44,6 +44,12 @@ pub struct Oracle {
     synced_stacks: BTreeSet<String>,
     /// The service that a sync keeps, because it has failed in the stack that it has moved to.
     kept_service: Option<String>,
+    /// Whether a user has confirmed the repository's last commit.
+    is_commit_confirmed: bool,
+    /// The lasting conditions that a commit has yet to bring about, with their objects, and since when.
+    postponed: BTreeMap<(Law, String), Duration>,
+    /// The workloads that a shared Service has ever selected.
+    selected_workloads: BTreeSet<String>,
     /// The values of the secrets that stacks declare.
     own_secrets: BTreeSet<u32>,
 
@@ -224,6 +230,18 @@ impl Oracle {
         message: impl FnOnce() -> String,
     ) {
         let key = (law, object.to_owned());
+        // What a commit declares about a workload's traffic waits for its migration, as in Argo CD (git-manifests.md).
+        // A Service also keeps its former pods until the commit's new ones serve.
+        let is_deploying = law == Law::Routes && step.uses_sync() && self.now == self.previous.at
+            || self.postponed.get(&key) == Some(&self.now)
+            || self.services().any(|(_, spec)| spec.pending.is_some());
+        let is_of_commit = step.uses_sync() && [Law::Routes, Law::Isolated].contains(&law);
+        if holds || !is_deploying {
+            self.postponed.remove(&key);
+        } else if is_of_commit || self.postponed.contains_key(&key) {
+            self.postponed.entry(key).or_insert(self.now);
+            return;
+        }
         let is_new = !holds && !self.ledger.broken.contains(&key);
         if holds {
             self.ledger.broken.remove(&key);
@@ -255,6 +273,7 @@ impl Oracle {
         self.meetings.record(step, &self.command.named, &existing);
         for service in self.command.named.clone() {
             self.record(&service).is_at_rest &= !step.has(Key::Detach);
+            self.record(&service).rolled_back_from.take_if(|_| step.verb != Verb::KubectlUndo);
             // Another front end can change the rules for a volume without changing the spec.
             if let Some(spec) = self.record(&service).spec.clone() {
                 self.record_mount(None, &service, None, &spec);
@@ -339,7 +358,8 @@ impl Oracle {
         self.record(service).is_at_rest = false;
         match new {
             Some(new) => {
-                self.command.has_broken_image |= !new.image.is_good();
+                self.command.has_broken_image |=
+                    new.pending.iter().chain([&new.image]).any(|image| !image.is_good());
                 if old.is_none() {
                     self.command.created.insert(service.to_owned());
                 }
@@ -363,11 +383,13 @@ impl Oracle {
         }
     }
 
-    /// Forgets a removed service, except what the repository says about it.
+    /// Forgets a removed service, except what the repository and its stack's releases say about it.
     fn forget(&mut self, service: &str) {
         let record = self.record(service);
-        *record =
-            Record { pushed: std::mem::take(&mut record.pushed), cause: record.cause, ..Record::default() };
+        let Record { pushed, cause, versions, mut served_before_removal, .. } = std::mem::take(record);
+        let served = versions.into_iter().filter(|(_, version)| version.served > Served::No);
+        served_before_removal.extend(served.map(|(image, _)| image));
+        *record = Record { pushed, cause, served_before_removal, ..Record::default() };
         self.unique_runs.retain(|run| !run.starts_with(&format!("{service}-")));
         self.ledger.completed.retain(|(name, _)| name != service);
     }
@@ -387,7 +409,8 @@ impl Oracle {
             _ if step.verb == Verb::KubectlAddVolume => {
                 spec.replicas == Some(0)
                     && spec.volume.as_ref().is_some_and(|volume| {
-                        *volume != step.target && !self.volumes.mounted.contains(volume)
+                        *volume != step.target
+                            && (self.machines.has_lost_disks || !self.volumes.mounted.contains(volume))
                     })
             }
             _ if step.verb == Verb::ComposeRun => {

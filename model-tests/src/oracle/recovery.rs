@@ -68,8 +68,8 @@ impl Oracle {
             let record = self.record(&name);
             let holds = std::mem::replace(&mut record.spec, spec.clone()) == spec;
             let has_completed = |image: &Image| before.completed.contains(&(name.clone(), *image));
-            record.completed_since_backup =
-                record.image().filter(has_completed).or(record.completed_since_backup);
+            record.restored_as_completed =
+                record.image().filter(has_completed).or(record.restored_as_completed);
             record.answers = before.services.remove(&name).unwrap_or_default().answers;
             record.cause = Cause::Command(Verb::Restore);
             record.silent_since = now;

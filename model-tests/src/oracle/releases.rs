@@ -14,9 +14,6 @@ const REGAINED_SECRET: &str = "regained-secret";
 /// The word for a service that was rolled back with `--to`.
 const NAMED_ROLLBACK: &str = "named-rollback";
 
-/// The word for a service that was deployed while no node accepted tasks.
-const NO_NODES: &str = "no-nodes";
-
 impl Oracle {
     pub(super) fn record_requested_versions(&mut self, step: &Step) {
         if matches!(step.verb, Verb::SyncAdd | Verb::SyncPause | Verb::SyncResume) {
@@ -28,8 +25,13 @@ impl Oracle {
                 step.commit(&mut self.repository);
                 for file in differences(&old, &self.repository).into_iter().filter_map(|(_, file)| file) {
                     self.record_declaration(&file);
+                    let is_failing = self.services().any(|(_, spec)| {
+                        spec.stack.as_ref() == Some(&file.target) && spec.image.fails_at_once()
+                    });
                     for (service, image) in file.requested_images() {
-                        self.record(&service).queued = self.ledger.is_sync_paused.then_some(image);
+                        let is_rolling_back = is_failing && self.record(&service).image() == Some(image);
+                        let waits = self.ledger.is_sync_paused || is_rolling_back;
+                        self.record(&service).queued = waits.then_some(image);
                     }
                 }
             }
@@ -47,6 +49,14 @@ impl Oracle {
             // The rotated value goes with it, so a rollback can only warn that it restores the file's.
             Verb::SecretRm => {
                 self.record(&step.target.replace(SECRET, Key::Web.word())).rotated_secrets.clear()
+            }
+            Verb::SecretUpdate => {
+                let value = step.get(Key::Value).unwrap_or(0);
+                self.ledger
+                    .services
+                    .values_mut()
+                    .for_each(|record| record.rotated_secrets.retain(|old| *old != value));
+                self.record_declaration(step)
             }
             Verb::KubectlUndo => self.record(&step.target).stable = None,
             _ => self.record_declaration(step),
@@ -83,7 +93,9 @@ impl Oracle {
         for record in self.ledger.services.values_mut() {
             record.rejected_secret.take_if(|value| step.own_secret() == Some(*value));
         }
-        let new_secret = step.own_secret().filter(|value| self.own_secrets.insert(*value));
+        // The first value of a secret has no earlier one to give way to.
+        let has_secret = self.previous.secrets.contains_key(&format!("{}_{SECRET}", step.target));
+        let new_secret = step.own_secret().filter(|value| self.own_secrets.insert(*value) && has_secret);
         for (service, image) in step.requested_images() {
             if step.verb == Verb::ServiceRollback {
                 self.meetings.mark(&service, NAMED_ROLLBACK);
@@ -123,6 +135,8 @@ impl Oracle {
             self.record(service).is_handmade =
                 request.is_some_and(|step| step.verb.facts().target == Target::Service);
             if request.is_some_and(|step| step.verb.facts().effect == Effect::Rollback) {
+                let has_completed = self.ever_completed.contains(&(service.to_owned(), image));
+                self.record(service).restored_as_completed = has_completed.then_some(image);
                 self.record(service).version(image).served = Served::Perhaps;
             }
             return self.record_deployment(service, image);
@@ -185,11 +199,6 @@ impl Oracle {
     }
 
     fn record_deployment(&mut self, service: &str, image: Image) {
-        let is_unavailable =
-            |node: &&str| self.ledger.drained.contains(*node) || self.ledger.paused.contains(*node);
-        if ["n1", "n2", "n3"].iter().all(is_unavailable) {
-            self.meetings.mark(service, NO_NODES);
-        }
         self.deployments += 1;
         let order = self.deployments;
         if self.record(service).last_run != Some(image) {
@@ -200,7 +209,11 @@ impl Oracle {
         record.unstarted_rollback = None;
         let is_from_stack =
             record.declaration.as_ref().is_some_and(|step| step.verb.facts().target == Target::Stack);
+        let has_served = record.served_before_removal.contains(&image);
         let version = record.version(image);
+        if has_served {
+            version.served = version.served.max(Served::Perhaps);
+        }
         version.is_repeated |= version.served > Served::No && !version.is_withdrawn;
         version.order = order;
         version.is_withdrawn = false;
@@ -213,6 +226,13 @@ impl Oracle {
         let record = self.record(service);
         let order = record.version(to).order;
         let is_undo = record.cause == Cause::Command(Verb::KubectlUndo);
+        if is_undo && order == 0 {
+            // kubectl also lists the templates that never had a pod.
+            record.version(to).migration = None;
+            self.record_deployment(service, to);
+            self.record(service).version(to).is_from_stack = false;
+            return;
+        }
         let replaces_canary = is_undo && record.spec.as_ref().is_some_and(|spec| spec.has_canary);
         for (image, version) in &mut record.versions {
             // The stable tasks stay, even if the canary had their image.
@@ -285,6 +305,14 @@ impl Oracle {
         record.rejected_secret = source.new_secret.filter(|_| source.is_aborted_canary);
         self.record_return(service, old, to);
 
+        // A script that reacts to a failure with `rollout undo` does not ask for it (kubernetes-workloads.md).
+        let follows_rollback = is_undo && self.record(service).rolled_back_from == Some(to);
+        self.check_service(Law::StaysWithdrawn, service, !follows_rollback, || {
+            format!("has returned to {to}")
+        });
+        let is_automatic = self.record(service).cause == Cause::AutomaticRollback;
+        self.record(service).rolled_back_from = is_automatic.then_some(from);
+
         if !to.is_server() || is_undo {
             return;
         }
@@ -338,7 +366,9 @@ impl Oracle {
         if let Some(migration) = step.image(Key::Migrate).filter(|_| service == step.service(Key::Web))
             && !self.record(service).answers.is_empty()
         {
-            let holds = self.ledger.completed.contains(&(step.service(Key::Migrate), migration));
+            let migrate = step.service(Key::Migrate);
+            let holds = self.record(&migrate).restored_as_completed == Some(migration)
+                || self.ledger.completed.contains(&(migrate, migration));
             self.check_service(Law::MigrationFirst, service, holds, || {
                 format!("has changed its ports before {migration} completed")
             });

@@ -42,13 +42,14 @@ impl Oracle {
             step.verb,
             Verb::KubectlApply | Verb::HelmUpgrade | Verb::KubectlDeleteClaim | Verb::KubectlRoute
         );
+        self.selected_workloads.extend(snapshot.fronts.values().flat_map(|front| front.workloads.clone()));
         for (service, change) in std::mem::take(&mut self.command.changes) {
             // A workload follows its ConfigMap, whoever writes that (kubernetes.md).
             let has_new_config = change != Change::Removed
                 && self.previous.configs.get(&service) != snapshot.configs.get(&service);
-            // A shared Service is stored with all the workloads that it selects.
-            let mut fronts = self.previous.fronts.values().chain(snapshot.fronts.values());
-            let is_selected = fronts.any(|front| front.workloads.contains(&service));
+            // A shared Service is stored with all the workloads that it has selected.
+            let has_front = !self.previous.fronts.is_empty() || !snapshot.fronts.is_empty();
+            let is_selected = has_front && self.selected_workloads.contains(&service);
             // So are its own Service and its NetworkPolicy, which can belong to a stack that it is not in.
             let has_lost_object = self
                 .previous
@@ -94,7 +95,9 @@ impl Oracle {
             });
         }
         for (name, front) in snapshot.fronts.iter().filter(|_| step.verb != Verb::Restore) {
-            if let Some(old) = self.previous.fronts.get(name).map(|old| old.addresses.clone()) {
+            // A Service gets its cluster IP once its workload no longer waits for a migration.
+            let old = self.previous.fronts.get(name).filter(|old| !old.addresses.starts_with(' '));
+            if let Some(old) = old.map(|old| old.addresses.clone()) {
                 self.check(Law::KeepsAddresses, name, cause, old == front.addresses, || {
                     format!("{name} has {} instead of {old}", front.addresses)
                 });
@@ -111,7 +114,12 @@ impl Oracle {
             return;
         }
         for (service, image) in previous.requested_images() {
-            if image.is_good() && self.command.resting.contains(&service) {
+            // Another service's canary may have rejected the value that this one has.
+            let mut containers =
+                self.previous.containers.iter().filter(|container| container.service == service);
+            let is_current = |value| self.previous.secrets.values().any(|current| *current == value);
+            let has_current_secret = containers.all(|container| container.secret.is_none_or(is_current));
+            if image.is_good() && has_current_secret && self.command.resting.contains(&service) {
                 let has_changed =
                     self.command.touched.contains(&service) || self.command.started.contains(&service);
                 let holds = !has_changed && reply.is_accepted();

@@ -115,6 +115,17 @@ impl Oracle {
             if image.version.behavior == Behavior::Late && has_converged {
                 continue;
             }
+            // `rollout status` follows the latest template, which a sync's rollback may have written meanwhile.
+            let is_overwritten = step.uses_kubectl()
+                && self.meetings.words_of(&service).contains(Key::Manifests.word())
+                && snapshot.at > self.previous.at
+                && snapshot.problems.iter().any(|problem| problem.contains("rolled back to release"))
+                && !self.previous.problems.iter().any(|problem| {
+                    snapshot.problems.contains(problem) && problem.contains("rolled back to release")
+                });
+            if is_overwritten {
+                continue;
+            }
             let problem = self.find_discrepancy(step, &service, image, snapshot);
             let holds = problem.is_none();
             let note = if self.command.touched.contains(&service) { "" } else { "was not deployed, and " };
@@ -150,7 +161,7 @@ impl Oracle {
                 && self.ever_completed.contains(&(service.to_owned(), image));
             let is_done = image.program == Program::Report
                 || is_restored
-                || record.completed_since_backup == Some(image)
+                || record.restored_as_completed == Some(image)
                 || self.ledger.completed.contains(&(service.to_owned(), image));
             return (!is_done).then(|| format!("has not completed {image}"));
         }
@@ -201,6 +212,7 @@ impl Oracle {
         let has_all_nodes = self.has_all_nodes();
         let is_moving = self.now < self.volumes.moving_until;
         let was_resting = self.command.resting.contains(service);
+        let now = self.now;
         let record = self.record(service);
         let Some(spec) = record.spec.clone() else { return };
         let containers = || snapshot.containers.iter().filter(|container| container.service == service);
@@ -208,7 +220,8 @@ impl Oracle {
             && spec.pending.is_none()
             && !spec.is_autoscaled
             && spec.image.is_good()
-            && !is_moving;
+            && !is_moving
+            && record.deferred_until <= now;
         record.may_have_gap =
             allows_gap(&spec) || !has_all_nodes && (!spec.starts_first || spec.replicas.is_none());
         record.has_old_replica_set =

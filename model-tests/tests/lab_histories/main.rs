@@ -78,6 +78,7 @@ fn adapt(mut step: Step) -> Step {
         *value = value
             .replace("-late", "")
             .replace("-slow", "")
+            .replace("-missing", "-crash")
             .replace(history::Canary::BlueGreen.word(), history::Canary::Manual.word());
     }
     if step.verb == Verb::ServiceRollback {
