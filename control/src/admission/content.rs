@@ -155,6 +155,8 @@ pub(super) fn mark_rotation(state: &State, changes: &mut [Change]) {
     }
 }
 
+const HELD_ROTATION: &str = "new data waits for `rswarm service resume` or `rswarm service rollback`; ";
+
 /// The changes that pause again each update to a new version that the `rotation` of a secret or config would resume.
 /// Workloads roll on, as in Kubernetes.
 pub(super) fn keep_updates_paused(
@@ -177,11 +179,12 @@ pub(super) fn keep_updates_paused(
         let rotated = state.after(rotation, now)?;
         let Some(new) = rotated.service(*service).filter(|new| new.canary().is_none()) else { continue };
         if new.update_status.as_ref().is_some_and(|status| status.state == UpdateState::Updating) {
+            let message = format!("{HELD_ROTATION}{}", status.message.trim_start_matches(HELD_ROTATION));
             pauses.push(Change::SetUpdateStatus {
                 service: *service,
                 spec_version: new.spec_version,
                 was: UpdateState::Updating,
-                status: UpdateStatus { canary: None, ..status.clone() },
+                status: UpdateStatus { message, canary: None, ..status.clone() },
             });
         }
     }

@@ -125,13 +125,13 @@ impl<'a> Fallback<'a> {
             && old.status.running_at.is_none()
             && old.spec == self.stable.spec.task;
         let mut new = tasks.iter().filter(|task| self.is_new(task));
-        let is_reached = match self.starts_first() {
-            false => new.next().is_some(),
-            true if self.can_overlap(state, tasks) => new.any(|task| self.has_become_healthy(task)),
+        let is_reached = if !self.starts_first() && self.service.has_manifest() {
+            new.next().is_some()
+        } else if self.starts_first() && self.can_overlap(state, tasks) {
+            new.any(|task| self.has_become_healthy(task))
+        } else {
             // Once a task with the new spec has started, it may have changed the data, so the slot must not fall back.
-            true => {
-                new.any(|task| task.observed >= Observed::Starting && task.observed != Observed::Rejected)
-            }
+            new.any(|task| task.observed >= Observed::Starting && task.observed != Observed::Rejected)
         };
         !cannot_start && !is_reached
     }

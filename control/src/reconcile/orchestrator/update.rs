@@ -358,7 +358,10 @@ pub(crate) fn runs_spec_of(service: &Service, task: &Task, node: Option<&Node>) 
 
 /// Whether a task runs the service's current spec, or cannot be replaced before its node accepts tasks again.
 pub(crate) fn is_current_or_unreplaceable(state: &State, service: &Service, task: &Task) -> bool {
-    is_current(state, service, task) || !global::can_slot_get_task(state, service, task.slot)
+    let suits_image = |node: &Arc<Node>| matching::supports_node_platform(&service.spec.task.placement, node);
+    is_current(state, service, task)
+        || !global::can_slot_get_task(state, service, task.slot)
+            && state.node_of_task(task).is_none_or(suits_image)
 }
 
 /// Creates a slot's next task. The old task stops now, or once the new one is prepared or runs. If the new spec has already

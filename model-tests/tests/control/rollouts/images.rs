@@ -125,21 +125,20 @@ fn a_drain_moves_a_task_whose_successor_cannot_be_pulled() {
 
 #[test]
 fn the_update_of_a_global_service_fails_if_its_image_is_for_another_platform() {
-    for (failure_action, outcome) in [
-        (FailureAction::Pause, UpdateState::Paused),
-        (FailureAction::Rollback, UpdateState::RollbackCompleted),
-    ] {
+    for (failure_action, outcome) in
+        [(FailureAction::Pause, Stage::Paused), (FailureAction::Rollback, Stage::RolledBack)]
+    {
         let mut shop = Shop::new();
         shop.run(create(ServiceSpec { mode: Mode::Global, ..marked(spec("web", 1, "app"), 1) }), 10);
         let mut spec = with_image(&shop, 2, "other");
         spec.update.failure_action = failure_action;
         Arc::make_mut(&mut spec.task).placement.platforms =
             vec![Platform { os: "linux".into(), arch: "s390x".into() }];
-        shop.run(update(spec), 20);
+        let waits = shop.submit(&update(spec), &["web"], true);
+        assert_eq!(shop.finish(&waits), [outcome]);
 
         assert_eq!(shop.running("web"), [1, 1]);
         let status = shop.service("web").update_status.as_ref().unwrap();
-        assert_eq!(status.state, outcome);
         assert!(status.message.contains("the image is not built for node"), "{}", status.message);
     }
 }
@@ -156,7 +155,9 @@ fn a_rotation_leaves_the_update_to_another_version_paused() {
     let tasks = shop.world.state.tasks_of(shop.service("web").id).count();
 
     shop.set_password("second");
-    assert_eq!(shop.service("web").update_status.as_ref(), Some(&paused));
+    let status = shop.service("web").update_status.as_ref().unwrap();
+    assert_eq!(status.state, UpdateState::Paused);
+    assert!(status.message.starts_with("new data waits") && status.message.ends_with(&paused.message));
     assert_eq!(shop.world.state.tasks_of(shop.service("web").id).count(), tasks);
     assert_eq!(shop.world.running(), before);
 
