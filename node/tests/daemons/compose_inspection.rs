@@ -75,7 +75,7 @@ fn compose_commands_reach_the_replicas_of_their_own_project() {
 
     fs::write(&file, PROJECT.replace("rswarm/demo, profiles", "'127.0.0.1:1/absent', profiles"))
         .expect("a file");
-    compose("up -d --resolve-image never debug").success();
+    compose("up -d --resolve-image never debug").rejected(1, &["cannot pull"]);
     nodes[0].until("an image that the node lacks is listed without an ID", |_| {
         columns(&compose("images debug").success(), 4) == ["shop_debug.1 127.0.0.1:1/absent latest N/A"]
     });

@@ -4,7 +4,11 @@ use super::selectors::{PORT, ingress, service};
 use super::workloads::Running;
 use super::*;
 use rswarm_control::dispatch::endpoints::{Backend, PortOverride, table_for_node};
+use rswarm_control::model::CanaryConfig;
+use rswarm_control::reconcile::canary;
 use rswarm_control::report::problems::route_problems;
+use rswarm_control::rules::load::{CanaryTraffic, Comparison, LoadReport, LoadReports};
+use std::time::Duration;
 
 const PORTS: &str = "ports: [{port: 80, targetPort: http}]";
 
@@ -141,4 +145,42 @@ fn services_of_one_workload_get_their_own_node_ports() {
         &[workload("blue", 1), exposed("live", "app: blue"), exposed("next", "app: blue")].concat(),
     );
     assert_eq!(running.cluster.service("blue").endpoint.ports.len(), 2);
+}
+
+#[test]
+fn a_canary_is_judged_by_the_requests_that_reach_it_through_a_shared_service() {
+    let mut running =
+        Running::new(&(exposed("web", "tier: web") + &workload("blue", 2) + &workload("green", 2)));
+    running.pass(60);
+    let green = running.cluster.state.service_by_name("green").unwrap().clone();
+    let mut spec = green.spec.clone();
+    Arc::make_mut(&mut spec.task).containers[0].image = "app:2".into();
+    let duration = Duration::from_secs(600);
+    spec.strategy.get_or_insert_default().once.canary =
+        Some(CanaryConfig { weight: 50, duration, replicas: 0, blue_green: false });
+    let networks = Vec::new();
+    running.cluster.send(Request::UpdateService { service: "green".into(), version: None, spec, networks });
+    running.pass(10);
+
+    let state = &running.cluster.state;
+    let table = table_for_node(state, state.nodes().next().unwrap().id);
+    let (service, split) =
+        table.routed_services.iter().find_map(|routed| Some((routed.service, routed.split?))).unwrap();
+    assert_eq!(split.percent, 25);
+
+    let decisions = |server_errors: u64| {
+        let mut total = Comparison::default();
+        total.stable.responses[0] = 600;
+        total.canary.responses[0] = 200;
+        total.canary.server_errors = server_errors;
+        let traffic = CanaryTraffic { service, spec_version: split.spec_version, total, recent: total };
+        let report = LoadReport { canaries: vec![traffic], ..LoadReport::default() };
+        let mut reports = LoadReports::default();
+        state.nodes().for_each(|node| reports.record(node.id, report.clone(), running.cluster.now));
+        canary::evaluate(state, &reports, running.cluster.now)
+    };
+    assert!(decisions(0).is_empty());
+    let rollback = decisions(200);
+    running.cluster.commit(rollback);
+    assert_eq!(running.cluster.state.service(green.id).unwrap().spec.task, green.spec.task);
 }
