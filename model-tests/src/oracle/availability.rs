@@ -213,6 +213,7 @@ impl Oracle {
             || spec.volume.is_some() && self.has_met(service, Verb::VolumeMove)
             || !last.is_good()
             || record.is_recreated
+            || self.has_met(service, Verb::KubectlDeletePod)
             || record.versions.get(&last).is_some_and(|version| version.is_aborted_canary)
             || self.previous.workloads.contains_key(service)
             || self.is_crowded

@@ -192,8 +192,12 @@ fn replace_workload_manifest(release: &mut Release, source: &Release, service: &
 
 /// Whether a one-shot service has completed in the version that it has in `target`.
 fn has_completed(target: &Target<'_, Arc<Release>>, service: &Service) -> bool {
-    let has_served = target.entry.version_of(service).and_then(|version| service.has_served(version));
-    target.standing != Standing::NeverServed || has_served == Some(true)
+    let version = target.entry.version_of(service);
+    let has_served = version.and_then(|version| service.has_served(version));
+    // A release can succeed beside an unfinished service that it has only inherited.
+    let is_unfinished =
+        target.entry.unnamed.contains(&service.spec.name) && version == Some(service.desired_version());
+    has_served == Some(true) || target.standing != Standing::NeverServed && !is_unfinished
 }
 
 fn rollback_set(state: &State, target: &Release, options: RequestOptions) -> DeclaredSet {
