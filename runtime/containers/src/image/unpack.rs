@@ -196,9 +196,10 @@ impl<'a> Unpacker<'a> {
         {
             return directory.try_clone();
         }
-        let directory = match self.open_directory(&path) {
+        // Only the slow path knows how deep a symbolic link leads.
+        let directory = match self.open_directory_with(&path, ResolveFlags::NO_SYMLINKS) {
             Ok(directory) => directory,
-            Err(Errno::NOENT | Errno::NOTDIR) => self.make_directories(parts)?,
+            Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP) => self.make_directories(parts)?,
             Err(error) => return Err(error.into()),
         };
         self.last_directory = Some((path, directory.try_clone()?));
@@ -206,11 +207,15 @@ impl<'a> Unpacker<'a> {
     }
 
     fn open_directory(&self, path: &[u8]) -> Result<OwnedFd, Errno> {
+        self.open_directory_with(path, ResolveFlags::NO_MAGICLINKS)
+    }
+
+    fn open_directory_with(&self, path: &[u8], resolve: ResolveFlags) -> Result<OwnedFd, Errno> {
         if path.is_empty() {
             return rustix::io::fcntl_dupfd_cloexec(&self.root, 3);
         }
         let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
-        openat2(&self.root, path, flags, Mode::empty(), ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS)
+        openat2(&self.root, path, flags, Mode::empty(), ResolveFlags::IN_ROOT | resolve)
     }
 
     /// Creates the missing directories of a path, including those that its symbolic links lead to.

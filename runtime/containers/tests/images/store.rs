@@ -386,7 +386,7 @@ fn an_opaque_root_hides_all_layers_below() {
 }
 
 #[test]
-fn a_tree_deeper_than_open_files_allow_is_removed_again() {
+fn symlinks_do_not_lift_the_limit_on_depth() {
     let fixture = Fixture::new();
     let step = "d/".repeat(500);
     let mut layer = Layer::new();
@@ -399,9 +399,24 @@ fn a_tree_deeper_than_open_files_allow_is_removed_again() {
         layer =
             layer.pax("linkpath", format!("{base}{step}").as_bytes()).symlink(&format!("l{}", i + 1), "x");
     }
-    let loaded = fixture.load(docker_archive(&["x"], &[layer.end()])).unwrap();
-    assert_eq!(loaded.len(), 1);
-    fixture.store.remove("x", false).unwrap();
+    let error = fixture.load(docker_archive(&["x"], &[layer.end()])).unwrap_err();
+    assert!(error.to_string().contains("deeper than 512"), "{error}");
+    fixture.assert_empty("deep");
+}
+
+#[test]
+fn a_tree_deeper_than_open_files_allow_is_removed_again() {
+    let fixture = Fixture::new();
+    let tmp = fixture.directory.path().join("store/tmp");
+    let [tree, top] = ["tree", "top"].map(|name| tmp.join(name));
+    fs::create_dir_all(&tree).unwrap();
+    for _ in 0..6 {
+        let bottom = top.join("d/".repeat(500));
+        fs::create_dir_all(&bottom).unwrap();
+        fs::rename(&tree, bottom.join("d")).unwrap();
+        fs::rename(&top, &tree).unwrap();
+    }
+    Store::open(fixture.directory.path().join("store")).unwrap();
     fixture.assert_empty("deep");
 }
 
