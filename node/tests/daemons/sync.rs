@@ -97,7 +97,10 @@ fn only_an_authentic_webhook_causes_a_poll() {
     let ok = |line: &str| run(node, &format!("--namespace team {line}")).success();
     run(node, "namespace create team").success();
     push(&server, "shop", "hostname: one");
-    let added = ok(&format!("sync add {} --insecure --yes --interval 1h --webhook hooks.test", server.url()));
+    let add = format!("sync add {} --insecure --yes --interval 1h --webhook hooks.test", server.url());
+    let added = run(node, &format!("--namespace team {add}"));
+    assert!(added.err.contains("webhook: no certificate"), "{added}");
+    let added = added.success();
     let secret = added.lines().find_map(|line| line.split_once("only once): ")).unwrap().1;
     let post = |header: &str| {
         sandbox.exchange(80, "POST /hooks/sync/team/stacks", &format!("hooks.test\r\n{header}"))

@@ -4,7 +4,7 @@ use super::flags::SyncFlags;
 use super::{plan, wait};
 use crate::prompt::prompt_user;
 use crate::waiting::Waiting;
-use crate::{Context, Failure, IntoMessage, pb};
+use crate::{Client, Context, Failure, IntoMessage, pb};
 use anyhow::Result;
 use rswarm_control::model::SyncSpec;
 use rswarm_proto::secret::{encode_base36, random_bytes};
@@ -60,6 +60,7 @@ impl Add {
         let response = client.syncs.add_sync(request).await.into_message()?;
         writeln!(cx.out, "Added sync {name}.")?;
         print_webhook(cx, &spec, &response, webhook)?;
+        warn_about_webhook(cx, &mut client, &spec, response.webhook_path).await?;
         if self.waiting.detach {
             return Ok(());
         }
@@ -107,6 +108,7 @@ impl Update {
         let response = client.syncs.update_sync(request).await.into_message()?;
         writeln!(cx.out, "Updated sync {name}.")?;
         print_webhook(cx, &spec, &response, webhook)?;
+        warn_about_webhook(cx, &mut client, &spec, response.webhook_path).await?;
         if self.waiting.detach || sync.paused {
             return Ok(());
         }
@@ -149,4 +151,36 @@ fn print_webhook(
         writeln!(cx.out, "Webhook secret (shown only once): {secret}")?;
     }
     Ok(cx.out.flush()?)
+}
+
+/// Says why the git host cannot deliver to the sync's webhook yet, such as a missing certificate.
+async fn warn_about_webhook(
+    cx: &mut Context,
+    client: &mut Client,
+    spec: &SyncSpec,
+    path: String,
+) -> Result<()> {
+    if spec.webhook_host.is_empty() {
+        return Ok(());
+    }
+    let host = spec.webhook_host.to_ascii_lowercase();
+    let probe = pb::list_routes_request::Probe { is_tls: true, host, path, ..Default::default() };
+    let request = pb::ListRoutesRequest { probe: Some(probe), ..Default::default() };
+    // The sync is already stored, and `rswarm status` reports the same.
+    let Ok(response) = client.control.list_routes(request).await else { return Ok(()) };
+
+    let problems = response.into_inner().routes.into_iter().filter_map(webhook_problem);
+    let warnings: Vec<_> = problems.map(|problem| format!("webhook: {problem}")).collect();
+    cx.print_warnings(&warnings)?;
+    Ok(())
+}
+
+fn webhook_problem(route: pb::RouteStatus) -> Option<String> {
+    if !route.problem.is_empty() {
+        return Some(route.problem);
+    }
+    let has_certificate = route.certificate.is_some_and(|certificate| certificate.expires_at_ms != 0);
+    let advice = "no certificate, so only plain HTTP works; run `rswarm http enable --acme-email ADDRESS`, or add \
+                  your own certificate";
+    (!has_certificate).then(|| advice.into())
 }
