@@ -1,7 +1,7 @@
 //! Handles requests about cron jobs.
 
 use super::control::{Control, is_already_applied, parse_spec, rejected, request_id};
-use super::image_digests::OnDenial;
+use super::image_digests::OnRefusal;
 use rswarm_base::rpc::Reply;
 use rswarm_control::admission::{CronAction, Request as AdmissionRequest, find_cron_job};
 use rswarm_control::model::{CronJob, CronSpec};
@@ -100,7 +100,8 @@ impl Control {
         }
         let before = is_update.then(|| find_cron_job(&state, &name)).transpose().map_err(rejected)?;
         let before = before.as_ref().map(|before| &before.job);
-        let mut warnings = self.pin_digests(&origin_node, &mut job, before, OnDenial::Reject).await?.warnings;
+        let mut warnings =
+            self.pin_digests(&origin_node, &mut job, before, OnRefusal::Reject).await?.warnings;
         warnings.extend(volumes::missing_data_warnings(&state, &job, before));
         let action = if is_update {
             CronAction::Update { version, spec, job, networks }

@@ -34,9 +34,10 @@ pub(super) struct ResolvedImages {
 
 /// What becomes of an image that no node has or may pull.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum OnDenial {
+pub(super) enum OnRefusal {
     Reject,
     /// For Kubernetes, whose clients may write a pull secret after the workload that needs it.
+    RejectIfMissing,
     Warn,
 }
 
@@ -73,7 +74,7 @@ impl Control {
         origin_node: &str,
         spec: &mut ServiceSpec,
         before: Option<&ServiceSpec>,
-        on_denial: OnDenial,
+        on_refusal: OnRefusal,
     ) -> Result<ResolvedImages, tonic::Status> {
         let mut resolution = ResolvedImages::default();
         let state = self.cluster()?.unrestricted().state();
@@ -163,7 +164,7 @@ impl Control {
                 }
                 Err(failure) => {
                     if !was_unknown {
-                        self.check_may_exist(lookup, &reference, &failure, on_denial).await?;
+                        self.check_may_exist(lookup, &reference, &failure, on_refusal).await?;
                     }
                     resolution.warnings.push(format!(
                         "image {} could not be resolved to a digest ({failure}); each node will resolve it independently, so \
@@ -189,12 +190,12 @@ impl Control {
         lookup: ImageLookup<'_>,
         reference: &Reference,
         failure: &LookupFailure,
-        on_denial: OnDenial,
+        on_refusal: OnRefusal,
     ) -> Result<(), tonic::Status> {
         let fix = match failure.kind {
-            FailureKind::Missing => "push the image",
+            FailureKind::Missing if on_refusal != OnRefusal::Warn => "push the image",
             FailureKind::Denied
-                if on_denial == OnDenial::Reject && !self.may_be_on_a_worker(lookup, reference).await =>
+                if on_refusal == OnRefusal::Reject && !self.may_be_on_a_worker(lookup, reference).await =>
             {
                 if self.caller().is_cluster_admin() {
                     "log in with `rswarm login --cluster`"

@@ -124,6 +124,7 @@ pub(crate) async fn create(api: &Api, call: &mut Call) -> Result<Reply, Failure>
         spec: Some((&spec).into()),
         networks: Vec::new(),
         author: AUTHOR.to_owned(),
+        allow_unresolved_image: false,
     };
     let created = client.control.create_service(request).await?.into_inner();
     let warnings: Vec<String> = [warnings, created.warnings].concat();
@@ -155,6 +156,7 @@ pub(crate) async fn update(api: &Api, call: &mut Call) -> Result<Reply, Failure>
                 author: AUTHOR.to_owned(),
                 abandon_data: false,
                 interrupt: false,
+                allow_unresolved_image: false,
             };
             let updated = client.control.update_service(request).await?.into_inner();
             api.shared.no_op_updates.record_update(&before);

@@ -266,6 +266,22 @@ fn a_denied_image_is_accepted_if_a_worker_has_a_login_or_the_image() {
 }
 
 #[test]
+fn no_resolve_image_accepts_an_image_that_the_registry_refuses() {
+    let Some(sandbox) = Sandbox::open() else { return };
+    let registry = sandbox.netns.run(|| Registry::imitate(Profile::Ghcr)).expect("the namespace exists");
+    let nodes = cluster(&sandbox, 1, 0);
+    let image = |tag: &str| format!("{}/app:{tag}", registry.address);
+
+    let created = create(&nodes[0], "app", &image("1"), &["--replicas", "0", "--no-resolve-image"]);
+    assert!(created.code == 0 && created.err.contains("each node will resolve it"), "{created}");
+
+    nodes[0].rswarm(&["service", "update", "--image", &image("2"), "app"]).rejected(1, &["rswarm login"]);
+    let updated =
+        nodes[0].rswarm(&["service", "update", "--no-resolve-image", "--image", &image("2"), "app"]);
+    assert!(updated.code == 0 && updated.err.contains("each node will resolve it"), "{updated}");
+}
+
+#[test]
 fn the_denial_of_a_slow_registry_reaches_the_user() {
     let Some(sandbox) = Sandbox::open() else { return };
     let registry = sandbox.netns.run(|| Registry::imitate(Profile::Ecr)).expect("the namespace exists");

@@ -23,13 +23,20 @@ pub(super) struct Submitted {
     pub request: Request,
     /// Which images of a stack to resolve.
     pub resolve_image: ResolveImage,
+    /// Whether a service may have an image that its registry lacks or denies.
+    pub allows_unresolved_image: bool,
     /// Whether the client would have sent a stack's cron jobs and backups.
     pub supports_schedules: bool,
 }
 
 impl From<Request> for Submitted {
     fn from(request: Request) -> Self {
-        Self { request, resolve_image: ResolveImage::Unspecified, supports_schedules: true }
+        Self {
+            request,
+            resolve_image: ResolveImage::Unspecified,
+            allows_unresolved_image: false,
+            supports_schedules: true,
+        }
     }
 }
 

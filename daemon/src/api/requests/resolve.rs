@@ -2,7 +2,7 @@
 
 use super::Submitted;
 use crate::api::control::{Control, rejected};
-use crate::api::image_digests::{OnDenial, ResolvedImages};
+use crate::api::image_digests::{OnRefusal, ResolvedImages};
 use crate::api::set_images::keep_existing_digests;
 use futures_util::future::try_join_all;
 use rswarm_control::admission::{
@@ -73,13 +73,14 @@ impl Control {
         view: &View,
         submitted: &mut Submitted,
     ) -> Result<ResolvedImages, Status> {
+        let on_refusal = if submitted.allows_unresolved_image { OnRefusal::Warn } else { OnRefusal::Reject };
         match submitted.request.inner_mut() {
             Request::CreateService { spec, .. } => {
-                self.resolve_spec(origin_node, view, spec, None, OnDenial::Reject).await
+                self.resolve_spec(origin_node, view, spec, None, on_refusal).await
             }
             Request::UpdateService { service, spec, .. } => {
                 let current = find_service(view, service).map_err(rejected)?;
-                self.resolve_spec(origin_node, view, spec, Some(&current.spec), OnDenial::Reject).await
+                self.resolve_spec(origin_node, view, spec, Some(&current.spec), on_refusal).await
             }
             Request::ApplySet(set) => {
                 if !keep_existing_digests(view, set, submitted.resolve_image) {
@@ -115,11 +116,13 @@ impl Control {
         state: &State,
         set: &mut DeclaredSet,
     ) -> Result<ResolvedImages, Status> {
-        let on_denial = if set.source_kind().is_kubernetes() { OnDenial::Warn } else { OnDenial::Reject };
+        let on_refusal =
+            if set.source_kind().is_kubernetes() { OnRefusal::RejectIfMissing } else { OnRefusal::Reject };
         let lookups = set.services.iter_mut().map(|service| async move {
             let name = service.spec.name.clone();
             let current = OwnedObjects::declared_spec(state, &name);
-            let resolved = self.resolve_spec(origin_node, state, &mut service.spec, current, on_denial).await;
+            let resolved =
+                self.resolve_spec(origin_node, state, &mut service.spec, current, on_refusal).await;
             resolved
                 .map_err(|status| Status::new(status.code(), format!("service {name}: {}", status.message())))
         });
@@ -138,9 +141,9 @@ impl Control {
         state: &State,
         spec: &mut ServiceSpec,
         current: Option<&ServiceSpec>,
-        on_denial: OnDenial,
+        on_refusal: OnRefusal,
     ) -> Result<ResolvedImages, Status> {
-        let mut resolved = self.pin_digests(origin_node, spec, current, on_denial).await?;
+        let mut resolved = self.pin_digests(origin_node, spec, current, on_refusal).await?;
         resolved.warnings.extend(volumes::missing_data_warnings(state, spec, current));
         Ok(resolved)
     }

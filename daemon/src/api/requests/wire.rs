@@ -10,6 +10,11 @@ use std::mem::take;
 use tonic::Status;
 
 pub(in crate::api) fn parse(message: What) -> Result<Submitted, Status> {
+    let allows_unresolved_image = match &message {
+        What::CreateService(create) => create.allow_unresolved_image,
+        What::UpdateService(update) => update.allow_unresolved_image,
+        _ => false,
+    };
     let request = match message {
         What::CreateService(create) => {
             let request =
@@ -61,7 +66,7 @@ pub(in crate::api) fn parse(message: What) -> Result<Submitted, Status> {
             return Err(Status::invalid_argument("Kubernetes writes must use the dry run of WriteObjects"));
         }
     };
-    Ok(request.into())
+    Ok(Submitted { allows_unresolved_image, ..request.into() })
 }
 
 /// Returns a plan's message without its expected object version. Applying the plan detects a changed object by the
@@ -133,7 +138,7 @@ fn parse_set(mut wire: pb::DeclaredSet) -> Result<Submitted, Status> {
     let pb::DeclaredSet { abandon_data, supports_schedules, one_shots, .. } = wire;
     let request = Request::ApplySet(set::parse_declared_set(wire)?)
         .with_options(deploy_options(abandon_data, one_shots));
-    Ok(Submitted { request: with_author(author, request), resolve_image, supports_schedules })
+    Ok(Submitted { resolve_image, supports_schedules, ..with_author(author, request).into() })
 }
 
 fn parse_project_change(wire: pb::ChangeProjectRequest) -> Result<ProjectChange, Status> {

@@ -108,7 +108,8 @@ impl Create {
         if !dry.is_enabled() {
             registry.store_credentials(cx, &mut client, &spec).await?;
         }
-        let request = build_request(&mut client, spec, networks).await?;
+        let mut request = build_request(&mut client, spec, networks).await?;
+        request.allow_unresolved_image = registry.no_resolve_image;
         if dry.is_enabled() {
             return dry.print_plan(cx, &mut client, Planned::CreateService(request)).await;
         }
@@ -137,7 +138,12 @@ pub async fn build_request(
         joined.with_context(|| format!("cannot create `{}`", spec.name))?;
     }
     let networks = names.unwrap_or_default();
-    Ok(pb::CreateServiceRequest { spec: Some((&spec).into()), networks, author: crate::change_author() })
+    Ok(pb::CreateServiceRequest {
+        spec: Some((&spec).into()),
+        networks,
+        author: crate::change_author(),
+        allow_unresolved_image: false,
+    })
 }
 
 /// Creates a service, and prints the manager's warnings.

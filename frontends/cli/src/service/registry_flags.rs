@@ -12,9 +12,9 @@ pub struct RegistryOptions {
     /// Store this node's credentials for the image's registry in the cluster, so that every node can pull
     #[arg(long)]
     with_registry_auth: bool,
-    /// Accepted for compatibility: failing to resolve an image is not an error
-    #[arg(long, hide = true)]
-    no_resolve_image: bool,
+    /// Accept an image that its registry lacks or denies
+    #[arg(long)]
+    pub(super) no_resolve_image: bool,
 }
 
 impl RegistryOptions {

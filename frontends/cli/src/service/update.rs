@@ -157,7 +157,12 @@ impl Update {
         changes.update_spec(cx, &mut client, &mut spec).await.with_context(error_context)?;
         canary.apply(&service, &mut spec);
         Arc::make_mut(&mut spec.task).force += u64::from(force);
-        let request = pb::UpdateServiceRequest { abandon_data, interrupt, ..build_request(&service, &spec) };
+        let request = pb::UpdateServiceRequest {
+            abandon_data,
+            interrupt,
+            allow_unresolved_image: registry.no_resolve_image,
+            ..build_request(&service, &spec)
+        };
         if dry.is_enabled() {
             super::autoscale::check_dry_run(&service, replicas)?;
             return dry
@@ -391,6 +396,7 @@ pub fn build_request(service: &Service, spec: &ServiceSpec) -> pb::UpdateService
         author: crate::change_author(),
         abandon_data: false,
         interrupt: false,
+        allow_unresolved_image: false,
     }
 }
 
