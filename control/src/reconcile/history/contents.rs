@@ -87,7 +87,13 @@ pub(crate) fn last_declared<'a>(
         let version = declared_in(release).and_then(|declared| {
             content.versions.values().rfind(|version| state.has_same_data(version.payload, declared.payload))
         });
-        !has_served && version.is_some_and(|version| version.rejected)
+        // The canary of a service that the release has omitted can fail after the release has succeeded.
+        let is_undone = declared_in(release).is_some_and(|declared| {
+            let mut versions = content.versions.iter();
+            let first = versions.find(|(_, version)| state.has_same_data(version.payload, declared.payload));
+            first.is_some_and(|(number, _)| *number > content.current_version().0)
+        });
+        (!has_served || is_undone) && version.is_some_and(|version| version.rejected)
     };
     let mut accepted = state.releases_of(owner).into_iter().rev().skip_while(is_rejected);
     // Recent releases may have omitted it while its removal was deferred.
