@@ -1,8 +1,9 @@
-//! Lets a service take over the ports, routes and volumes that its release frees, at the moment when it may start.
+//! Lets a service take over the ports, routes and volumes that its release frees. A new service first has to serve, unless
+//! it cannot run beside its predecessor. Any other takes over at the moment when it may start.
 
 use super::set::pruning;
 use super::{addresses, http, names};
-use crate::model::{Mount, PortMode, Service, ServiceSpec};
+use crate::model::{Mount, PortMode, Resources, Service, ServiceSpec};
 use crate::reconcile::allocator;
 use crate::reconcile::orchestrator::one_shot;
 use crate::rules::writers::may_share_volume;
@@ -30,6 +31,40 @@ pub(super) fn for_activation(
         yield_endpoint(state, other, &other.pending.as_ref()?.spec)
     });
     select(state, service, spec, offers.collect(), now)
+}
+
+/// Whether a service has to run `spec` without its ports and routes first, and leave them to the services that the
+/// `needed` changes remove.
+pub(super) fn must_serve_first(
+    state: &State,
+    service: &Service,
+    spec: &ServiceSpec,
+    needed: &[Change],
+) -> bool {
+    let has_no_room = service.spec.task == spec.task && is_unschedulable(state, service);
+    let can_stay = |change: &Change| {
+        let Change::RemoveService { service: old, .. } = change else { return false };
+        state.service(*old).is_some_and(|old| {
+            !(shares_data_or_host_ports(&old.spec, spec) || (has_no_room && reserves_resources(&old.spec)))
+        })
+    };
+    let is_new_successor = !needed.is_empty() && !service.has_ever_served();
+    let starts_at_once = service.has_manifest() || spec.mode.is_job() || uses_host_ports(spec);
+    is_new_successor
+        && !starts_at_once
+        && state.stores_history()
+        && needed.iter().all(can_stay)
+        && fits(state, service, &spec.unpublished())
+}
+
+/// Whether the scheduler has found a node for none of a service's tasks.
+fn is_unschedulable(state: &State, service: &Service) -> bool {
+    let mut tasks = state.tasks_of(service.id).filter(|task| task.is_live() && task.is_wanted()).peekable();
+    tasks.peek().is_some() && tasks.all(|task| task.node.is_none() && !task.note.is_empty())
+}
+
+fn reserves_resources(spec: &ServiceSpec) -> bool {
+    spec.task.total_reservations() != Resources::default() || !spec.task.resources.generic.is_empty()
 }
 
 /// The fewest of the `offers` with which a service can get `spec`.
@@ -87,13 +122,14 @@ pub(super) fn yield_endpoint(state: &State, service: &Service, next: &ServiceSpe
 
 /// Whether a new service would write to the data of an old one, or listen on its host ports.
 pub(crate) fn shares_data_or_host_ports(old: &ServiceSpec, new: &ServiceSpec) -> bool {
-    let uses_host_ports = |spec: &ServiceSpec| {
-        spec.task.uses_host_network() || spec.endpoint.ports.iter().any(|port| port.mode == PortMode::Host)
-    };
     let is_shared = |path| new.task.mounts().any(|mount| mount.writable_data_path() == Some(path));
     may_share_volume(&old.task, &new.task)
         || old.task.mounts().filter_map(Mount::writable_data_path).any(is_shared)
         || (uses_host_ports(old) && uses_host_ports(new))
+}
+
+fn uses_host_ports(spec: &ServiceSpec) -> bool {
+    spec.task.uses_host_network() || spec.endpoint.ports.iter().any(|port| port.mode == PortMode::Host)
 }
 
 /// Whether no other service has the names, addresses, ports and routes of `spec`.

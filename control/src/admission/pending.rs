@@ -11,7 +11,8 @@ use crate::time::Timestamp;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// The changes that make a pending spec the current one.
+/// The changes that make a pending spec the current one. A new service that takes over from another gets it in two steps:
+/// its ports and routes follow once it has served, and until then there may be no changes.
 ///
 /// # Errors
 /// If the cluster has changed since the deployment so that the spec is no longer valid.
@@ -21,23 +22,40 @@ pub(crate) fn activate_pending_spec(
     pending: &PendingSpec,
     now: Timestamp,
 ) -> Result<Vec<Change>, Rejection> {
+    let policy = if pending.abandons_data { DataPolicy::Abandon } else { DataPolicy::Protect };
     let handed_over = handover::for_activation(state, service, &pending.spec, now);
+    if !service.spec.is_published() && handover::must_serve_first(state, service, &pending.spec, &handed_over)
+    {
+        let changes = update_to(state, service, pending, pending.spec.unpublished())?;
+        return checks::finish(state, changes, Actor::Cluster(policy), now);
+    }
+
     let cleared = state.after(&handed_over, now)?;
-    addresses::check_static_addresses(&cleared, &pending.spec)?;
-    let (mut changes, _) = service::update_spec(&cleared, service, pending.spec.clone())?;
+    let mut changes = update_to(&cleared, service, pending, pending.spec.clone())?;
+    changes.push(set_pending_change(service, &changes, None));
+    checks::finish(state, [handed_over, changes].concat(), Actor::Cluster(policy), now)
+}
+
+fn update_to(
+    state: &State,
+    service: &Service,
+    pending: &PendingSpec,
+    spec: ServiceSpec,
+) -> Result<Vec<Change>, Rejection> {
+    addresses::check_static_addresses(state, &spec)?;
+    let (mut changes, _) = service::update_spec(state, service, spec)?;
     for change in &mut changes {
         if let Change::UpdateService { author, reversal, .. } = change {
             *reversal = pending.reversal;
             author.clone_from(&pending.author);
         }
     }
-    changes.push(set_pending_change(service, &changes, None));
-    let policy = if pending.abandons_data { DataPolicy::Abandon } else { DataPolicy::Protect };
-    checks::finish(state, [handed_over, changes].concat(), Actor::Cluster(policy), now)
+    Ok(changes)
 }
 
 /// Extends a manual service update with its effect on pending specs. A pending spec survives scaling and restarts.
-/// Any other update cancels it, because the pending spec would undo that update later.
+/// Any other update cancels it, because the pending spec would undo that update later. Ports and routes that a service
+/// has yet to take over wait for the updated spec.
 pub(super) fn update_pending_specs(
     state: &State,
     (mut changes, response): (Vec<Change>, RequestResult),
@@ -48,8 +66,9 @@ pub(super) fn update_pending_specs(
         // Cancel the pending specs that wait for this service (such as a migration job) if it is scaled to zero, or if
         // its task spec changes after a rollback.
         let is_stopped = spec.mode.replicas() == Some(0);
-        let should_cancel =
-            |waiting: &Service| is_stopped || was_rolled_back(old, waiting) && spec.task != old.spec.task;
+        let should_cancel = |waiting: &Service| {
+            is_stopped || was_rolled_back(state, old, waiting) && spec.task != old.spec.task
+        };
         changes.extend(cancel_dependents(state, [old.spec.name.as_str()].into(), should_cancel));
     }
     let Some(Change::UpdateService { service, spec, .. }) = changes.first() else {
@@ -59,6 +78,14 @@ pub(super) fn update_pending_specs(
     else {
         return (changes, response);
     };
+    if service.awaits_takeover() && !spec.is_published() {
+        let mut next = PendingSpec { spec: spec.without_update_options(), ..pending.clone() };
+        next.spec.endpoint.ports.clone_from(&pending.spec.endpoint.ports);
+        next.spec.endpoint.http.clone_from(&pending.spec.endpoint.http);
+        changes.push(set_pending_change(service, &changes, Some(next)));
+        return (changes, response);
+    }
+
     let mut normalized = ServiceSpec { mode: service.spec.mode.clone(), ..ServiceSpec::clone(spec) };
     Arc::make_mut(&mut normalized.task).force = service.spec.task.force;
     normalized.spelling.clone_from(&service.spec.spelling);
@@ -82,7 +109,7 @@ pub(super) fn cancel_dependents<'a>(
     chosen: impl Fn(&Service) -> bool,
 ) -> Vec<Change> {
     let mut changes = Vec::new();
-    if !state.services().any(|service| service.pending.is_some() && chosen(service)) {
+    if !state.services().any(|service| service.has_pending_update() && chosen(service)) {
         return changes;
     }
     let all = state
@@ -93,7 +120,7 @@ pub(super) fn cancel_dependents<'a>(
         if service.desired_spec().depends_on.keys().any(|name| changed.contains(name.as_str())) {
             changed.insert(&service.spec.name);
             let cancel = Change::SetPending { service: service.id, version: None, pending: None };
-            changes.extend((service.pending.is_some() && chosen(service)).then_some(cancel));
+            changes.extend((service.has_pending_update() && chosen(service)).then_some(cancel));
         }
     }
     changes

@@ -92,7 +92,7 @@ pub(super) fn requested_target(
     service: &Service,
     to: Option<u64>,
 ) -> Result<Option<Target<'_, Revision>>, Rejection> {
-    if service.pending.is_some() && to.is_none() {
+    if service.has_pending_update() && to.is_none() {
         return Ok(None);
     }
     history::revision_target(service, Selector::for_service(to)).map(Some)

@@ -109,7 +109,29 @@ impl Service {
 
     /// Whether the first tasks of the service, or its pending spec, wait for other services.
     pub fn is_waiting_for_dependencies(&self) -> bool {
-        (self.held && !self.is_stopped()) || self.pending.is_some()
+        (self.held && !self.is_stopped()) || self.has_pending_update()
+    }
+
+    /// Whether a pending spec is going to change more than which ports and routes a new service has.
+    pub fn has_pending_update(&self) -> bool {
+        self.pending.is_some() && !self.awaits_takeover()
+    }
+
+    /// Whether the service runs its latest version, but a predecessor still has the ports and routes of that.
+    pub fn awaits_takeover(&self) -> bool {
+        let Some((pending, record)) = self.pending.as_ref().zip(self.record) else { return false };
+        !self.held
+            && pending.version == record.version
+            && pending.reversal.is_none()
+            && pending.rejection.is_empty()
+            && pending.spec.task == self.spec.task
+            && pending.spec.is_published()
+            && !self.spec.is_published()
+    }
+
+    /// Whether any of the retained revisions has served.
+    pub(crate) fn has_ever_served(&self) -> bool {
+        self.records().iter().any(|record| record.outcome == super::RevisionOutcome::Served)
     }
 
     /// Whether a task that exits with 0 counts as completed, even though the service is not a job.

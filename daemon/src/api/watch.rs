@@ -119,8 +119,8 @@ fn rollout_progress(
         Stage::RolledBack => Reported::RolledBack,
     };
     // Hide tasks that belong to a different spec than the one the client is waiting for.
-    let hides_tasks =
-        stage == Stage::Superseded || state.service(service)?.pending.is_some() && !awaited.ignores_pending;
+    let hides_tasks = stage == Stage::Superseded
+        || state.service(service)?.has_pending_update() && !awaited.ignores_pending;
     let mut tasks: Vec<&Arc<Task>> = state
         .tasks_of(service)
         .filter(|task| {

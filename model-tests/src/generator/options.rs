@@ -107,8 +107,22 @@ impl Generator {
         if file.contains_key(&Key::Volume) && !is_idle && self.chance(0.8) {
             file.remove(&Key::Replicas);
         }
+        let renamed_port =
+            old.filter(|old| !old.contains_key(&Key::Api)).and_then(|old| old.get(&Key::Port).cloned());
+        let renamed_port = renamed_port.filter(|_| keys.contains(&Key::ApiPort) && self.chance(0.4));
+        if let Some(port) = &renamed_port {
+            // The file renames its server, which keeps its port.
+            file.remove(&Key::Port);
+            let version = file.remove(&Key::Web);
+            file.extend(version.map(|version| (Key::Api, version)));
+            file.insert(Key::ApiPort, port.clone());
+            file.remove(&Key::ApiAfterWeb);
+        }
         self.files.insert(step.target.clone(), file.clone());
         file.retain(|key, _| keys.contains(key));
+        if renamed_port.is_some() && step.verb != Verb::Push {
+            file.insert(Key::Prune, String::new());
+        }
         // Options that would have no effect must not count as meetings.
         for (key, is_void) in [
             (Key::Backup, !file.contains_key(&Key::Volume)),

@@ -124,6 +124,7 @@ impl Oracle {
 
     /// A deployment that is going to fail prunes nothing, unless it needs what the old service has (stacks.md).
     pub(super) fn check_pruning(&mut self, step: &Step, service: &str, old: &Spec) {
+        self.check_renaming(step, service, old);
         let is_needed = !old.ports.is_empty() || old.volume.is_some() || self.ledger.quota.is_some();
         if matches!(step.verb, Verb::Up | Verb::StackDeploy)
             && old.image.is_server()
@@ -137,6 +138,28 @@ impl Oracle {
                 && step.image(Key::Web).is_some_and(Image::fails_at_once);
             self.check(Law::RemovesLast, service, Cause::Command(step.verb), !fails, || {
                 format!("{service} is pruned at once")
+            });
+        }
+    }
+
+    /// A service keeps its port from a new one that cannot run.
+    fn check_renaming(&mut self, step: &Step, service: &str, old: &Spec) {
+        let takes_port = |port: Key| step.get::<u16>(port).is_some_and(|port| old.ports.contains(&port));
+        let (successor, port) =
+            if service == step.service(Key::Web) { (Key::Api, Key::ApiPort) } else { (Key::Web, Key::Port) };
+        let has_answered = self.record(&step.service(successor)).has_answered;
+        if matches!(step.verb, Verb::Up | Verb::StackDeploy)
+            && takes_port(port)
+            && self.command.created.contains(&step.service(successor))
+            && old.volume.is_none()
+            && self.ledger.quota.is_none()
+            && step.get(Key::Replicas) != Some(0)
+            && !self.has_met(&step.target, Verb::Apply)
+            && !self.meetings.words_of(&step.target).contains(Key::Manifests.word())
+        {
+            let fails = !has_answered && step.image(successor).is_some_and(Image::fails_at_once);
+            self.check(Law::RemovesLast, service, Cause::Command(step.verb), !fails, || {
+                format!("{service} has lost its port to a service that cannot run")
             });
         }
     }

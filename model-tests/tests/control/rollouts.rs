@@ -616,6 +616,7 @@ fn a_failed_migration_leaves_the_old_ports_open() {
     };
     shop.run(Request::ApplySet(moved.clone()), 60);
     assert_eq!(ports(&shop), [Some(81), None]);
+    assert_eq!(shop.outcomes().last(), Some(&"failed"));
 
     moved.services[0] = with("done", 82).services.remove(0);
     shop.run(Request::ApplySet(moved), 60);

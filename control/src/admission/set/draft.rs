@@ -121,9 +121,10 @@ impl<'a> Draft<'a> {
                 continue;
             };
 
-            // A held service has a pending spec if it takes over from another when it starts.
-            let is_successor =
-                old.awaits_first_start() && old.pending.is_some() && gating == DependencyGating::All;
+            // A new service has a pending spec until it has taken over from another.
+            let is_unpublished = old.awaits_first_start()
+                || (!old.spec.is_published() && new.spec.is_published() && !old.has_ever_served());
+            let is_successor = is_unpublished && old.pending.is_some() && gating == DependencyGating::All;
             if let Some(intent) = self.intents.get_mut(&new.id) {
                 let is_change =
                     new.spec.task != old.spec.task || (!self.options.is_edit && moves_endpoint(old, new));

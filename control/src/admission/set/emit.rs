@@ -80,16 +80,15 @@ impl<'a> Emitter<'a> {
         let spec = service.spec.clone();
         let needed = self.needed_for(&service, &spec);
 
-        // A service that cannot start yet leaves its ports and routes to its predecessor until it does.
-        let mut waiting = spec.clone();
-        waiting.endpoint.ports.clear();
-        waiting.endpoint.http.clear();
+        // The ports and routes stay with the predecessor until the service can start, or has served.
+        let waiting = spec.unpublished();
         let state = &self.transaction.state;
-        if !needed.is_empty()
+        let cannot_start = !needed.is_empty()
             && self.draft.held.contains(&id)
             && state.stores_history()
-            && handover::fits(state, &service, &waiting)
-        {
+            && handover::fits(state, &service, &waiting);
+        let declared = self.draft.end.service(id).map_or(&*service, AsRef::as_ref);
+        if cannot_start || handover::must_serve_first(state, declared, &spec, &needed) {
             service.spec = waiting;
             service.endpoint.ports.clear();
             self.push(Change::CreateService(service))?;

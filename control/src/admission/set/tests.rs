@@ -3,6 +3,7 @@ use crate::admission::Request;
 use crate::model::{EnvVar, Joined, Mode, NetworkSpec, PortMode, ServiceSpec};
 use crate::report::dry_run::simulate;
 use crate::testing::{Testbed, port, spec, testbed, with_task};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 fn service(spec: ServiceSpec, fields: &[&str]) -> DeclaredService {
@@ -100,10 +101,17 @@ fn a_port_moves_from_one_service_of_a_set_to_another_in_any_order() {
     };
     apply(&mut testbed, &shop(&[], vec![with("a", None), with("b", Some(80))])).expect("the port is free");
     apply(&mut testbed, &shop(&[], vec![with("a", Some(80)), with("b", None)])).expect("b gives it up");
-    apply(&mut testbed, &shop(&[], vec![with("c", Some(80))])).expect("a is removed");
-    assert!(testbed.state.service_by_name("a").is_none() && testbed.state.service_by_name("b").is_some());
+    apply(&mut testbed, &shop(&[], vec![with("c", Some(80))])).expect("a is going to be removed");
+    let published = |testbed: &Testbed| -> BTreeMap<String, usize> {
+        testbed
+            .state
+            .services()
+            .map(|service| (service.spec.name.clone(), service.endpoint.ports.len()))
+            .collect()
+    };
+    assert_eq!(published(&testbed), [("a".into(), 1), ("b".into(), 0), ("c".into(), 0)].into());
     testbed.roll_out();
-    assert_eq!(testbed.state.services().count(), 1);
+    assert_eq!(published(&testbed), [("c".into(), 1)].into());
 }
 
 #[test]

@@ -48,6 +48,11 @@ pub(crate) fn activate_pending_specs(builder: &mut PlanBuilder) {
     }
 }
 
+/// Whether a new service waits for the migration of the one whose ports or routes it takes.
+pub(super) fn is_takeover_blocked(state: &State, service: &Service) -> bool {
+    service.awaits_takeover() && unmet_dependencies(state, service).next().is_some()
+}
+
 /// Why a service's wait for its dependencies has failed, if it has.
 pub(crate) fn dependency_failure(state: &State, service: &Service, now: Timestamp) -> Option<String> {
     let rejection = service.pending.as_ref().map(|it| it.rejection.clone()).filter(|it| !it.is_empty());
@@ -78,7 +83,7 @@ pub(super) fn check_dependencies(
     let blockers = blocking_services(state, service);
     let failure = |(other, condition): &(&Service, Condition)| {
         let name = &other.spec.name;
-        if was_rolled_back(other, service) {
+        if was_rolled_back(state, other, service) {
             return Some(format!("{name} was rolled back"));
         }
         let must_complete = *condition == Condition::Completed && other.may_complete();

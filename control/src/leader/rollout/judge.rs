@@ -160,7 +160,8 @@ fn judge_service(
 
     let name = &service.spec.name;
     let described = |verdict| (verdict, describe(name, &status));
-    let is_waiting = service.is_waiting_for_dependencies();
+    let is_waiting =
+        service.is_waiting_for_dependencies() || super::gate::is_takeover_blocked(state, service);
     let is_one_shot = must_complete || service.spec.mode.is_job();
     let (verdict, reason) = match status.stage {
         Stage::Superseded if service.has_undone_canary() => {

@@ -144,7 +144,7 @@ fn status_of(
         service.rollout.index == awaited.version && (must_complete || service.spec.mode.is_job());
     awaited.ignores_pending &= !is_own_pending;
     let status = status_ignoring_other_services(state, service, awaited, must_complete, now)?;
-    if status.stage != Stage::Converging || service.is_stopped() || !is_gated(service, awaited) {
+    if status.stage != Stage::Converging || service.is_stopped() || !is_gated(state, service, awaited) {
         return Some(status);
     }
     Some(match gate::check_dependencies(state, service, awaited.started_at, now) {
@@ -163,9 +163,9 @@ fn awaited_canary_stage(state: &State, service: &Service, now: Timestamp) -> Opt
     })
 }
 
-fn is_gated(service: &Service, awaited: AwaitedChange) -> bool {
-    service.held && service.effective_mode().replicas() != Some(0)
-        || service.pending.is_some() && !awaited.ignores_pending
+fn is_gated(state: &State, service: &Service, awaited: AwaitedChange) -> bool {
+    let is_pending = service.has_pending_update() || gate::is_takeover_blocked(state, service);
+    service.held && service.effective_mode().replicas() != Some(0) || is_pending && !awaited.ignores_pending
 }
 
 /// The status of a change, ignoring failures of other services.
@@ -206,7 +206,7 @@ fn status_ignoring_other_services(
             describe_superseding_change(state, service),
         );
     }
-    if is_gated(service, awaited) {
+    if is_gated(state, service, awaited) {
         let autoscaled = service.autoscale.as_ref().map(|it| it.replicas);
         let replicas = autoscaled.or(service.desired_spec().mode.replicas()).unwrap_or(progress.replicas);
         let progress =
@@ -247,6 +247,9 @@ fn status_ignoring_other_services(
             Stage::Converging
         }
         ConvergenceStatus::Settled if stable_at.is_some_and(|at| at > now) => Stage::Stabilizing,
+        ConvergenceStatus::Settled if service.awaits_takeover() && !awaited.ignores_pending => {
+            Stage::Stabilizing
+        }
         ConvergenceStatus::Settled => Stage::Succeeded,
         ConvergenceStatus::GivenUp => Stage::Failed,
         _ if has_running_container => Stage::Converging,

@@ -153,6 +153,19 @@ impl ServiceSpec {
         }
     }
 
+    /// Whether the spec has ports or routes.
+    pub(crate) fn is_published(&self) -> bool {
+        !self.endpoint.ports.is_empty() || !self.endpoint.http.is_empty()
+    }
+
+    /// The spec without its ports and routes.
+    pub(crate) fn unpublished(&self) -> Self {
+        let mut spec = self.clone();
+        spec.endpoint.ports.clear();
+        spec.endpoint.http.clear();
+        spec
+    }
+
     /// Gives the selected secrets and configs the data that they have in `other`.
     pub(crate) fn copy_data_from(&mut self, other: &Self, is_selected: impl Fn(&ContentFile) -> bool) {
         for file in self.content_files_mut().filter(|file| is_selected(file)) {

@@ -53,7 +53,7 @@ fn unmet_after_stop<'a>(state: &State, service: &'a Service) -> Vec<(&'a str, Co
 /// Describes each dependency that a service is still waiting for, such as `db to be healthy`.
 pub(crate) fn describe_unmet_dependencies(state: &State, service: &Service) -> Vec<String> {
     let is_rolled_back =
-        |name: &str| state.service_by_name(name).is_some_and(|other| was_rolled_back(other, service));
+        |name: &str| state.service_by_name(name).is_some_and(|other| was_rolled_back(state, other, service));
     let describe = |(name, condition): (&str, Condition)| match condition {
         _ if state.service_by_name(name).is_none() => format!("{name}, which was removed"),
         _ if is_rolled_back(name) => format!("{name}, which was rolled back"),
@@ -83,12 +83,29 @@ pub(crate) fn blocking_services<'a>(state: &'a State, service: &'a Service) -> V
     blockers
 }
 
-/// Whether a dependency has been rolled back since it was deployed with `waiting`. If so, it no longer runs the spec
-/// that the deployment is waiting for.
-pub(crate) fn was_rolled_back(dependency: &Service, waiting: &Service) -> bool {
+/// Whether a rollback has taken from a dependency the version that was deployed with `waiting`.
+pub(crate) fn was_rolled_back(state: &State, dependency: &Service, waiting: &Service) -> bool {
     are_deployed_together(dependency, waiting)
         && dependency.rollout.index > waiting.rollout.index
         && dependency.update_status.as_ref().is_some_and(|status| status.state.is_rollback())
+        && !has_version_deployed_with(state, dependency, waiting)
+}
+
+fn has_version_deployed_with(state: &State, dependency: &Service, waiting: &Service) -> bool {
+    let Some((declaration, record)) = waiting.declaration.as_ref().zip(dependency.record) else {
+        return false;
+    };
+    let releases = state.releases_of(&declaration.owner);
+    let release = releases.iter().rfind(|release| release.index == waiting.rollout.index);
+    // A release that has only rotated a secret has kept the version, and so has its rollback.
+    release.is_some_and(|release| {
+        release.version_of(dependency) == Some(record.version)
+            && dependency
+                .previous
+                .last()
+                .and_then(|undone| undone.record)
+                .is_some_and(|undone| undone.version != record.version)
+    })
 }
 
 /// Whether the same deployments start both services. A cron run is started by its schedule instead.
@@ -147,9 +164,11 @@ pub(crate) fn unmet_dependencies<'a>(
     state: &'a State,
     service: &'a Service,
 ) -> impl Iterator<Item = (&'a str, Condition)> {
-    service
-        .is_waiting_for_dependencies()
+    (service.is_waiting_for_dependencies() || service.awaits_takeover())
         .then(|| {
+            if service.awaits_takeover() {
+                return runs_before_takeover(state, service);
+            }
             if service.pending.is_none() && !service.awaits_first_start() {
                 return unmet_after_stop(state, service);
             }
@@ -220,7 +239,7 @@ fn unmet_for_spec<'a>(
 ) -> Vec<(&'a str, Condition)> {
     let is_met = |other: &Service, condition| {
         let counted = CountedTasks::of(other, service, condition);
-        !was_rolled_back(other, service) && meets_condition(state, other, condition, counted)
+        !was_rolled_back(state, other, service) && meets_condition(state, other, condition, counted)
     };
     let is_satisfied = |dependent: &ServiceSpec, name: &str, condition| match state.service_by_name(name) {
         Some(other) if is_met(other, condition) => true,
@@ -258,7 +277,7 @@ fn has_failed(state: &State, dependency: &Service, waiting: &Service) -> bool {
     let is_failure = |task: &Task| {
         matches!(task.observed, Observed::Failed | Observed::Rejected) || task.is_kept_unhealthy()
     };
-    was_rolled_back(dependency, waiting)
+    was_rolled_back(state, dependency, waiting)
         || dependency.is_stopped()
         || dependency.pending.is_none()
             && state

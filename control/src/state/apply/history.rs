@@ -33,7 +33,10 @@ impl Transaction {
         if let Some(reversal) = reversal {
             record.version = reversal.version;
         } else if record.cause == RevisionCause::Deploy {
-            let was_pending = self.classify(old.desired_spec(), &new.spec) != RevisionCause::Deploy;
+            let is_unpublished =
+                old.pending.as_ref().is_some_and(|pending| pending.spec.unpublished() == new.spec);
+            let was_pending =
+                is_unpublished || self.classify(old.desired_spec(), &new.spec) != RevisionCause::Deploy;
             record.version = if was_pending { old.desired_version() } else { self.index };
         } else if new.rollout.index != old.rollout.index {
             new.rollout.continues = old.rollout.version_index();

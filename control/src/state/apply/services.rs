@@ -72,7 +72,12 @@ impl Transaction {
             && old.has_manifest()
             && self.revised.contains(&id)
             && spec.task == old.spec.task;
-        if amends || (moves_address && self.state.feature_level() >= crate::level::NAMED_ENDPOINTS) {
+        // Nor do the ports and routes that a new service takes over, without which it was never meant to run.
+        let takes_over = old.awaits_takeover() && spec == old.desired_spec();
+        if amends
+            || takes_over
+            || (moves_address && self.state.feature_level() >= crate::level::NAMED_ENDPOINTS)
+        {
             let service = Service {
                 spec: spec.without_update_options(),
                 endpoint: endpoint.clone(),

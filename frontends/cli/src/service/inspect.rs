@@ -83,7 +83,9 @@ fn format_pretty(service: &Service, names: &BTreeMap<String, String>) -> Result<
             writeln!(out, " Message:\t{}", status.message)?;
         }
     }
-    if service.pending.is_some() {
+    if service.awaits_takeover() {
+        writeln!(out, "Pending Update:\tgets its ports and routes once it runs")?;
+    } else if service.pending.is_some() {
         writeln!(out, "Pending Update:\twaiting for dependencies")?;
     }
     super::strategy::write_strategy(out, service)?;

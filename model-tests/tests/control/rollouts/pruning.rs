@@ -49,6 +49,73 @@ fn a_predecessor_keeps_its_port_until_its_successor_may_start() {
     assert_eq!(shop.outcomes().last(), Some(&"succeeded"));
 }
 
+/// The project of [`named`] with one port, whose server runs this image.
+fn with_image(mark: u32, name: &str, image: &str) -> Request {
+    let Request::ApplySet(mut set) = named(mark, "done", name, &[8080]) else { unreachable!() };
+    Arc::make_mut(&mut set.services[1].spec.task).containers[0].image = image.into();
+    Request::ApplySet(set)
+}
+
+fn port_holder(shop: &Shop) -> &str {
+    let holder = shop.world.state.services().find(|service| !service.endpoint.ports.is_empty());
+    &holder.expect("the port is published").spec.name
+}
+
+#[test]
+fn a_predecessor_keeps_its_port_until_its_successor_has_served() {
+    let mut shop = Shop::new();
+    shop.run(with_image(1, "web", "app"), 30);
+    for mark in [2, 2, 3] {
+        shop.run(with_image(mark, "api", "broken"), 90);
+        assert_eq!((port_holder(&shop), shop.running("web")), ("web", vec![1, 1]));
+        assert_eq!(shop.outcomes().last(), Some(&"failed"));
+    }
+
+    shop.run(with_image(4, "api", "app"), 1);
+    assert_eq!(port_holder(&shop), "web");
+    shop.pass(60);
+    assert_eq!((port_holder(&shop), shop.running("api")), ("api", vec![4, 4]));
+    assert_eq!(shop.world.state.service_by_name("web"), None);
+    assert_eq!(shop.outcomes().last(), Some(&"succeeded"));
+}
+
+#[test]
+fn a_successor_that_is_fixed_by_hand_gets_its_port() {
+    let mut shop = Shop::new();
+    shop.run(with_image(1, "web", "app"), 30);
+    shop.run(with_image(2, "api", "broken"), 90);
+
+    let mut spec = shop.service("api").spec.clone();
+    Arc::make_mut(&mut spec.task).containers[0].image = "app".into();
+    shop.run(update(spec), 60);
+    assert_eq!((port_holder(&shop), shop.running("api")), ("api", vec![2, 2]));
+}
+
+#[test]
+fn a_successor_has_no_revision_without_its_port() {
+    let mut shop = Shop::new();
+    shop.run(with_image(1, "web", "app"), 30);
+    shop.run(with_image(2, "api", "app"), 30);
+    assert_eq!(port_holder(&shop), "api");
+    assert_eq!(shop.service("api").previous, []);
+}
+
+#[test]
+fn a_successor_gets_the_reservations_of_its_predecessor_if_it_needs_them() {
+    let mut shop = Shop::new();
+    let capacity = shop.world.state.nodes().map(|node| node.description.capacity.memory_bytes).max();
+    let nodes = u32::try_from(shop.nodes.len()).unwrap();
+    for (mark, name) in [(1, "web"), (2, "api")] {
+        let Request::ApplySet(mut set) = with_image(mark, name, "app") else { unreachable!() };
+        let server = &mut set.services[1].spec;
+        server.mode = Mode::Replicated { replicas: nodes };
+        Arc::make_mut(&mut server.task).resources.reservations.memory_bytes = capacity.unwrap() / 4 * 3;
+        shop.run(Request::ApplySet(set), 60);
+        assert_eq!(port_holder(&shop), name);
+        assert_eq!(shop.outcomes().last(), Some(&"succeeded"));
+    }
+}
+
 #[test]
 fn a_release_that_is_stopped_or_taken_back_prunes_nothing() {
     let stop = Request::ScaleService { service: "api".into(), replicas: 0 };
