@@ -48,6 +48,7 @@ impl Controller for ListingController {
         let is_same = |state: &State| {
             state.backup_policy(volume).is_some_and(|current| {
                 checks::is_listed(state, current)
+                    && current.created_at == policy.created_at
                     && current.checked_setup == policy.checked_setup
                     && current.spec.destinations == policy.spec.destinations
             })
