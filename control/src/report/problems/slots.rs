@@ -7,6 +7,7 @@ use crate::model::{
     Availability, Desired, Health, Node, NodeStatus, Observed, Service, Slot, Task, TaskReason,
 };
 use crate::reconcile::orchestrator::{has_finished, is_done, will_not_restart};
+use crate::rules::template::Placeholders;
 use crate::state::State;
 use crate::state::events::{Action, Subject};
 use crate::time::Timestamp;
@@ -197,7 +198,9 @@ impl<'a> SlotInspector<'a> {
     fn is_crash_loop(&self, streak: &FailureStreak<'_>, serving: &Task) -> bool {
         let uptime = serving.status.running_at.map_or(Duration::ZERO, |at| self.now.since(at));
         let is_recent = streak.last_task.status.at.after(CRASH_LOOP_THRESHOLD.1) > self.now;
-        uptime < STABLE_UPTIME && is_recent && streak.count >= CRASH_LOOP_THRESHOLD.0
+        // What kept a task from starting is over once one runs.
+        let has_crashed = streak.last_task.observed != Observed::Rejected;
+        has_crashed && uptime < STABLE_UPTIME && is_recent && streak.count >= CRASH_LOOP_THRESHOLD.0
     }
 
     fn crash_loop_problem(&self, streak: &FailureStreak<'_>, is_down: bool) -> SlotProblem {
@@ -296,7 +299,15 @@ impl<'a> SlotInspector<'a> {
             volume_uses.filter(|used| !task.spec.volumes().any(|source| source == used.source));
         let other_volumes =
             other_volumes.map(|used| if used.source.is_empty() { used.name } else { used.source });
-        task.spec.volumes().map(str::to_owned).chain(other_volumes).collect::<Vec<_>>().join(", ")
+        let node = self.state.node_of_task(task);
+        let node_id = node.map(|node| node.id.to_string()).unwrap_or_default();
+        let placeholders = Placeholders::for_task(task, &node_id, node.map_or("", |node| &node.hostname));
+        task.spec
+            .volumes()
+            .map(|source| placeholders.expand(source))
+            .chain(other_volumes)
+            .collect::<Vec<_>>()
+            .join(", ")
     }
 
     /// Returns restore instructions for each of a task's volumes that is on a lost node and has a backup.

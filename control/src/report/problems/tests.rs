@@ -133,6 +133,24 @@ fn a_new_task_is_no_problem_and_a_slow_one_is() {
 }
 
 #[test]
+fn what_kept_tasks_from_starting_is_no_problem_once_one_runs() {
+    let mut testbed = Testbed::new();
+    let node = testbed.node("n1", 1024);
+    let service = testbed.service(spec("web", 1));
+    for observed in [Observed::Rejected, Observed::Rejected, Observed::Rejected, Observed::Running] {
+        for _ in 0..30 {
+            testbed.heartbeats.record_heartbeat(node, testbed.now);
+            testbed.tick();
+            testbed.pass(Duration::from_secs(1));
+        }
+        let task = testbed.tasks(service).pop().expect("a task");
+        testbed.report(task.id, observed);
+    }
+    let problems = collect_problems(&testbed.state, testbed.now);
+    assert!(problems.iter().all(|problem| problem.kind == Kind::NodeSilent), "{problems:?}");
+}
+
+#[test]
 fn problem_kinds_have_unique_names() {
     let words: std::collections::BTreeSet<&str> = Kind::ALL.iter().map(|kind| kind.word()).collect();
     assert_eq!(words.len(), Kind::ALL.len());
