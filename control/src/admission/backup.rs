@@ -132,9 +132,9 @@ pub(super) fn apply_action(
             // backup immediately.
             policy.next = runs::next_time(&policy, now);
         }
-        // Do not stop writers while the backup waits for a cron job. The node retries until the job's run has finished.
+        // Do not stop writers while the backup waits for a job. The node retries until the job's run has finished.
         StopWriters { stop: true, .. }
-            if runs::awaited_cron_job(state, &VolumeIndex::new(state), &policy, now).is_some() => {}
+            if runs::awaited_run(state, &VolumeIndex::new(state), &policy, now).is_some() => {}
         StopWriters { run, stop } => {
             if let Some(run) = policy.run.as_mut().filter(|it| it.id == *run) {
                 run.stops_writers = *stop;

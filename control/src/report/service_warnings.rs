@@ -2,6 +2,7 @@
 
 use crate::ids::ServiceId;
 use crate::model::{Node, Service};
+use crate::reconcile::backups::protection;
 use crate::reconcile::orchestrator::one_shot;
 use crate::state::State;
 use crate::{
@@ -25,6 +26,7 @@ pub fn warnings_by_service(state: &State, services: &[ServiceId]) -> BTreeMap<Se
 fn all_warnings(state: &State, service: ServiceId, route_warnings: Vec<String>) -> Vec<String> {
     let mut warnings = writers::shared_write_warnings(state, service);
     warnings.extend(volumes::volume_warnings(state, service));
+    warnings.extend(protection::service_warnings(state, service));
     warnings.extend(unschedulable::global_service_reasons(state, service));
     warnings.extend(unschedulable::platform_warning(state, service));
     warnings.extend(host_network::unserved_ports_warning(state, service));

@@ -24,7 +24,7 @@ pub use repositories::needs_repair;
 pub use retention::{SnapshotInfo, expired};
 pub use runs::overdue_since;
 pub(crate) use runs::reconcile;
-pub use source::{hook_service, unprotected_volumes};
+pub use source::{hook_service, listed_policies, unprotected_volumes};
 
 /// Why a destination or a credentials file is invalid. The message contains no secret.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -1,11 +1,12 @@
 //! Whether backups on nodes would survive the loss of the data, and what would change that.
 
+use super::source::lasting_obstacle;
 use super::{Destination, check_backup_is_off_node, destination_node};
-use crate::ids::NodeId;
+use crate::ids::{NodeId, ServiceId};
 use crate::model::{BackupPolicy, NodeStatus};
 use crate::reconcile::volumes::moving_group_volumes;
 use crate::rejection::Rejection;
-use crate::rules::volume_use::list;
+use crate::rules::volume_use::{VolumeIndex, list};
 use crate::state::State;
 
 /// Why the policy's next backups to nodes will fail.
@@ -28,14 +29,34 @@ pub(crate) fn unusable_destinations(state: &State, policy: &BackupPolicy) -> Vec
     reasons.map(|reason| format!("{reason} with `{} --to`", policy.command("set"))).collect()
 }
 
+/// Warns about a service's volumes whose backups cannot run.
+pub(crate) fn service_warnings(state: &State, id: ServiceId) -> Vec<String> {
+    let has_mounts = state.service(id).is_some_and(|service| service.spec.task.mounts().next().is_some());
+    if !has_mounts || state.backup_policies().next().is_none() {
+        return Vec::new();
+    }
+
+    let index = VolumeIndex::new(state);
+    let policies = state.backup_policies().filter(|policy| !policy.volume.is_empty());
+    let own = policies.filter(|policy| index.users(&policy.volume).any(|(unit, _)| unit.service.id == id));
+    let warnings = own.filter_map(|policy| {
+        let obstacle = lasting_obstacle(state, &index, &policy.volume)?;
+        Some(format!("backups of {} cannot work: {obstacle}", policy.describe()))
+    });
+    warnings.collect()
+}
+
 /// Warns about the volumes that a move, which has just begun, takes to the node with their backups.
 pub fn move_warnings(state: &State, name: &str) -> Vec<String> {
     let warnings = moving_group_volumes(state, name).into_iter().filter_map(|volume| {
         let target = state.node(volume.transfer.as_ref()?.target)?;
         state.is_backup_destination(&volume.name, target).then(|| {
-format!("volume {0} moves to {1}, so backups on that node's own disk no longer protect it; choose another destination with \
-                 `rswarm volume backup set {0} --to`", volume.name, target.hostname)
-})
+            format!(
+                "volume {0} moves to {1}, so backups on that node's own disk no longer protect it; choose another \
+                 destination with `rswarm volume backup set {0} --to`",
+                volume.name, target.hostname
+            )
+        })
     });
     warnings.collect()
 }

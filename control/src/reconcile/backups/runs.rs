@@ -4,7 +4,8 @@
 use super::replicas;
 use super::repositories::{record_removed_nodes, record_snapshot};
 use super::source::{StartError, current_copy, readable_copy};
-use crate::model::{BackupPolicy, BackupResult, BackupRun, Consistency, Task};
+use crate::model::{BackupPolicy, BackupResult, BackupRun, Consistency, Service, Task};
+use crate::reconcile::orchestrator::one_shot;
 use crate::reconcile::plan::PlanBuilder;
 use crate::rules::volume_use::VolumeIndex;
 use crate::schedule;
@@ -15,9 +16,9 @@ use std::time::Duration;
 
 /// The number of concurrent backup runs on a node at which further scheduled runs wait.
 const RUNS_PER_NODE_MAX: usize = 2;
-/// The longest that a scheduled backup waits for running cron jobs. A backup with consistency `stop` waits
+/// The longest that a scheduled backup waits for the runs of jobs. A backup with consistency `stop` waits
 /// indefinitely.
-const CRON_WAIT_MAX: Duration = Duration::from_secs(3600);
+const RUN_WAIT_MAX: Duration = Duration::from_secs(3600);
 /// Setting the clock back by less than this does not repeat a scheduled backup.
 const CLOCK_TOLERANCE: Duration = Duration::from_secs(600);
 /// Maximum length of a stored error, in characters.
@@ -48,8 +49,8 @@ pub(crate) fn reconcile(builder: &mut PlanBuilder) {
         record_removed_nodes(state, &mut policy);
         if policy.run.is_none() && policy.next.is_some_and(|next| next <= now) {
             let index = index.get_or_init(|| VolumeIndex::new(state));
-            let job = active_cron_job(state, index, &policy, now);
-            match job.and_then(|_| cron_wait_end(&policy)).filter(|end| *end > now) {
+            let job = active_run(state, index, &policy, now);
+            match job.and_then(|_| run_wait_end(&policy)).filter(|end| *end > now) {
                 Some(end) => builder.wake_at_wall(end),
                 None => start_scheduled_run(state, index, &mut policy, now),
             }
@@ -92,8 +93,8 @@ pub(crate) fn new_run(
         return Ok(run);
     }
     let (node, generation) = readable_copy(state, index, name)?;
-    if let Some(job) = awaited_cron_job(state, index, policy, now) {
-        return Err(StartError::Busy(format!("a run of cron job {job} uses volume {name}")));
+    if let Some(job) = awaited_run(state, index, policy, now) {
+        return Err(StartError::Busy(format!("a run of {job} uses volume {name}")));
     }
     if let Some(other) = replicas::awaited_replica(state, policy) {
         return Err(StartError::Busy(format!("volume {other} of another replica is being backed up")));
@@ -111,39 +112,52 @@ pub(crate) fn new_run(
     Ok(BackupRun { node: Some(node.id), generation, ..run })
 }
 
-/// The name of an active cron job that a backup with consistency `stop` would interrupt, and must therefore wait for.
-pub(crate) fn awaited_cron_job(
+/// Names a running job that a backup with consistency `stop` would interrupt, and must therefore wait for.
+pub(crate) fn awaited_run(
     state: &State,
     index: &VolumeIndex,
     policy: &BackupPolicy,
     now: WallTime,
 ) -> Option<String> {
-    active_cron_job(state, index, policy, now).filter(|_| policy.spec.consistency == Consistency::Stop)
+    active_run(state, index, policy, now).filter(|_| policy.spec.consistency == Consistency::Stop)
 }
 
-/// When a due backup stops waiting for cron jobs: at most halfway to its next scheduled time, so that it does not
+/// When a due backup stops waiting for jobs: at most halfway to its next scheduled time, so that it does not
 /// become overdue.
-fn cron_wait_end(policy: &BackupPolicy) -> Option<WallTime> {
+fn run_wait_end(policy: &BackupPolicy) -> Option<WallTime> {
     let due = policy.next?;
-    Some(due.after((next_time(policy, due)?.since(due) / 2).min(CRON_WAIT_MAX)))
+    Some(due.after((next_time(policy, due)?.since(due) / 2).min(RUN_WAIT_MAX)))
 }
 
-/// The name of a cron job whose run writes to the volume or would be stopped by the backup. Includes runs that are due,
-/// but not unschedulable runs.
-fn active_cron_job(
-    state: &State,
-    index: &VolumeIndex,
-    policy: &BackupPolicy,
-    now: WallTime,
-) -> Option<String> {
+/// Names a cron job or a one-shot service whose run writes to the volume or would be stopped by the backup. Includes runs
+/// that are due, but not unschedulable runs.
+fn active_run(state: &State, index: &VolumeIndex, policy: &BackupPolicy, now: WallTime) -> Option<String> {
     let stops = policy.spec.consistency == Consistency::Stop;
     let is_working =
         |task: &Task| task.is_live() && !state.is_lost(task) && (task.node.is_some() || task.note.is_empty());
-    index.users(&policy.volume).filter(|(_, used)| stops || used.is_writable).find_map(|(unit, _)| {
-        let job = state.cron_job(unit.service.run_of.as_ref()?)?;
-        let mut tasks = job.active_runs().filter_map(|run| run.service).flat_map(|id| state.tasks_of(id));
-        (tasks.any(|task| is_working(task)) || job.due(now).is_some()).then(|| job.name.clone())
-    })
+    let user =
+        index.users(&policy.volume).filter(|(_, used)| stops || used.is_writable).find_map(|(unit, _)| {
+            let Some(job) = &unit.service.run_of else {
+                let is_running = one_shot::is_running(state, &unit.service);
+                return is_running.then(|| format!("service {}", unit.service.spec.name));
+            };
+            let job = state.cron_job(job)?;
+            let mut tasks = job.active_runs().filter_map(|run| run.service).flat_map(|id| state.tasks_of(id));
+            (tasks.any(|task| is_working(task)) || job.due(now).is_some())
+                .then(|| format!("cron job {}", job.name))
+        });
+    user.or_else(|| stops.then(|| running_dependent(state, index, &policy.volume))?)
+}
+
+/// Names a running job that depends on a user of the volume, as a migration does on its database.
+fn running_dependent(state: &State, index: &VolumeIndex, volume: &str) -> Option<String> {
+    let users = index.services(volume);
+    let is_dependent =
+        |service: &Service| service.spec.depends_on.keys().any(|name| users.contains(name.as_str()));
+    let job =
+        state.services().find(|service| is_dependent(service) && one_shot::is_running(state, service))?;
+    let kind = if job.run_of.is_some() { "cron job" } else { "service" };
+    Some(format!("{kind} {}", job.workload_name()))
 }
 
 /// Ends the run in progress, which also releases the tasks that it has stopped.

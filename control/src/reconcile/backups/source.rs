@@ -2,11 +2,13 @@
 
 use super::destination::check_version;
 use crate::model::{
-    BackupSpec, CopyLocation, Mount, Node, NodeStatus, Service, VolumeKind, VolumeOrigin, VolumeScope,
+    BackupPolicy, BackupSpec, CopyLocation, Mount, Node, NodeStatus, Service, VolumeKind, VolumeOrigin,
+    VolumeScope,
 };
 use crate::rules::volume_use::{VolumeIndex, is_standalone, list};
 use crate::state::State;
 use crate::util::spelling::{sanitize_for_display, typo_hint};
+use std::cell::LazyCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -94,7 +96,39 @@ pub(super) fn current_copy<'a>(state: &'a State, name: &str) -> Result<(&'a Arc<
         let home = volume.home.and_then(|home| state.node(home));
         return home.map(|home| (home, volume.generation)).ok_or_else(|| volume.describe_missing_home(state));
     }
-    let index = VolumeIndex::new(state);
+    let copy = only_copy(state, &VolumeIndex::new(state), name)?;
+    copy.ok_or_else(|| format!("no node has volume {name}{}", state.restore_hint(name)))
+}
+
+/// Why no backup of a volume can run until a user acts, whatever the state of its node.
+pub(crate) fn lasting_obstacle(state: &State, index: &VolumeIndex, name: &str) -> Option<String> {
+    let has_home = state.volume(name).is_some_and(|volume| volume.scope == VolumeScope::Single);
+    let ambiguity = || only_copy(state, index, name).err().filter(|_| !has_home);
+    check_supported(state, index, name).err().or_else(ambiguity)
+}
+
+/// The policies as users see them: a [lasting obstacle](lasting_obstacle) counts as a failed check.
+pub fn listed_policies(state: &State) -> Vec<BackupPolicy> {
+    let index = LazyCell::new(|| VolumeIndex::new(state));
+    let policies = state.backup_policies().filter(|policy| !policy.is_template());
+    let listed = policies.map(|policy| {
+        let mut listed = BackupPolicy::clone(policy);
+        if !policy.volume.is_empty()
+            && let Some(obstacle) = lasting_obstacle(state, &index, &policy.volume)
+        {
+            listed.check_error = obstacle;
+        }
+        listed
+    });
+    listed.collect()
+}
+
+/// The node and generation of a volume without a home; an error if several nodes have data.
+fn only_copy<'a>(
+    state: &'a State,
+    index: &VolumeIndex,
+    name: &str,
+) -> Result<Option<(&'a Arc<Node>, u64)>, String> {
     let mut copies: Vec<_> =
         index.copies(name).iter().filter(|(_, it)| it.location == CopyLocation::Active).collect();
     if copies.iter().any(|(_, copy)| !copy.empty) {
@@ -103,8 +137,8 @@ pub(super) fn current_copy<'a>(state: &'a State, name: &str) -> Result<(&'a Arc<
     let copies: Vec<_> =
         copies.iter().filter_map(|(node, it)| Some((state.node(*node)?, it.generation))).collect();
     match copies[..] {
-        [] => Err(format!("no node has volume {name}{}", state.restore_hint(name))),
-        [only] => Ok(only),
+        [] => Ok(None),
+        [only] => Ok(Some(only)),
         _ => Err(format!(
             "volume {name} has copies on {}; choose one with `rswarm volume adopt {name} --node NODE`",
             list(copies.iter().map(|(node, _)| &node.hostname))

@@ -2,7 +2,7 @@
 
 use super::{Kind, ObjectType, Problem, Severity, Subject};
 use crate::model::BackupPolicy;
-use crate::reconcile::backups::{overdue_since, protection, short_id, space};
+use crate::reconcile::backups::{listed_policies, overdue_since, protection, short_id, space};
 use crate::schedule::format_utc;
 use crate::state::State;
 use crate::time::{Timestamp, WallTime};
@@ -13,9 +13,8 @@ use std::time::Duration;
 const DAMAGE_REPORT_PERIOD: Duration = Duration::from_secs(7 * 24 * 3600);
 
 pub(super) fn backup_problems(state: &State, now: Timestamp) -> Vec<Problem> {
-    state
-        .backup_policies()
-        .filter(|policy| !policy.is_template())
+    listed_policies(state)
+        .iter()
         .flat_map(|policy| policy_problems(state, policy, WallTime(now.0)))
         .chain(hold_problem(state))
         .collect()

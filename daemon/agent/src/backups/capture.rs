@@ -111,7 +111,7 @@ impl BackupRun {
         let _writer_start_guard = stopped.await.ok().with_context(|| {
             format!(
                 "the volume's writers did not stop within {STOP_TIMEOUT:?}: check their stop grace period, and \
-                 whether a cron job was running"
+                 whether a job was running"
             )
         })?;
         self.handle.begin_step("copying with the writers stopped", 0);

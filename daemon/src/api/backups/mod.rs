@@ -27,8 +27,7 @@ impl pb::backups_server::Backups for Control {
         request: Request<pb::ListBackupPoliciesRequest>,
     ) -> Reply<pb::ListBackupPoliciesResponse> {
         let view = self.read_state(&request).await?;
-        let policies = view.state.backup_policies().filter(|policy| !policy.is_template());
-        let policies = policies.map(|policy| policy.as_ref().into()).collect();
+        let policies = backups::listed_policies(&view.state).iter().map(Into::into).collect();
         let unprotected_volumes = backups::unprotected_volumes(&view.state);
         view.respond(pb::ListBackupPoliciesResponse { policies, unprotected_volumes })
     }

@@ -25,12 +25,13 @@ pub fn command(verb: &str, volume: &str) -> String {
 }
 
 /// `running`, `suspended`, `lost` if the snapshots in a destination are gone, `new` until the destinations
-/// have had a run, or the last result: `ok` or `failed`.
+/// have had a run, or the result of the last run or check: `ok` or `failed`.
 pub fn state(policy: &BackupPolicy) -> &'static str {
     match &policy.last {
         _ if policy.run.is_some() => "running",
         _ if !policy.suspended.is_empty() => "suspended",
         _ if policy.is_lost() => "lost",
+        _ if !policy.check_error.is_empty() => "failed",
         None => "new",
         Some(last) if !last.error.is_empty() => "failed",
         Some(_) if policy.newest_backup().is_none() => "new",

@@ -154,3 +154,34 @@ fn no_hint_deletes_a_stale_copy_while_the_current_one_is_unreachable() {
     assert_contains(status(&world), "the only reachable files of volume data are on n2");
     assert!(!status(&world).contains("--stale-copies"), "{}", status(&world));
 }
+
+#[test]
+fn scaling_that_ends_a_volumes_backups_is_reported_at_once() {
+    let mut world = scheduled();
+    back_up(&mut world);
+    submit(&mut world, Request::ScaleService { service: "db".into(), replicas: 2 }).unwrap();
+
+    let expected = "backups of volume data cannot work: volume data has no single current copy";
+    let id = world.state.service_by_name("db").expect("a service").id;
+    let warnings = rswarm_control::service_warnings(&world.state, id);
+    assert_contains(warnings.join("\n"), expected);
+    assert_contains(status(&world), expected);
+}
+
+#[test]
+fn a_backup_that_stops_writers_waits_for_a_running_job() {
+    for line in ["migrate job volume=data", "migrate job after=db"] {
+        let mut world = cluster();
+        set(&mut world, "data", |spec| spec.consistency = Consistency::Stop).unwrap();
+        service(&mut world, line);
+        world.run_coarsely(Duration::from_secs(100));
+        assert_eq!(run_id(&world), None);
+        assert_contains(act(&mut world, "data", BackupAction::Run).unwrap_err(), "a run of service migrate");
+
+        let job = world.state.service_by_name("migrate").expect("a job").id;
+        let task = world.state.tasks_of(job).next().expect("its task").id;
+        world.exit(task, 0);
+        world.run(Duration::from_secs(2));
+        assert!(run_id(&world).is_some());
+    }
+}
