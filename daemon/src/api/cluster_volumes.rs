@@ -26,7 +26,8 @@ pub(super) fn list(state: &View) -> Result<pb::ListClusterVolumesResponse, Statu
         });
         let copies = copies.collect();
         let volume = listing.volume.as_deref().map(Into::into);
-        Listed { name: listing.name, volume, copies, services: listing.services }
+        let is_reserved = listing.services.is_empty() && volumes::is_reserved(state, &listing.name);
+        Listed { name: listing.name, volume, copies, services: listing.services, is_reserved }
     });
     let node_names = state.nodes().map(|node| (node.id.to_string(), node.hostname.clone())).collect();
     Ok(pb::ListClusterVolumesResponse { volumes: volumes.collect(), node_names })

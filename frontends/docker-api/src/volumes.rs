@@ -79,7 +79,9 @@ pub(crate) async fn prune(api: &Api, call: &mut Call) -> Result<Reply, Failure> 
         // Keep volumes whose name contains `/`: they belong to other namespaces.
         let is_needed = volume.name.contains('/')
             || Upload::is_volume(&volume.name)
-            || needed.iter().any(|listed| listed.name == volume.name && !listed.services.is_empty());
+            || needed.iter().any(|listed| {
+                listed.name == volume.name && (listed.is_reserved || !listed.services.is_empty())
+            });
         let is_unwanted =
             volume.users.is_empty() && !is_needed && (with_named || is_generated_volume_name(&volume.name));
         if !is_unwanted || !filters.selects_for_pruning(&volume.labels) {

@@ -105,6 +105,25 @@ fn a_pod_starts_with_its_links_an_open_claim_and_the_usual_names() {
 }
 
 #[test]
+fn pruning_keeps_the_volume_of_a_claim_that_no_pod_uses() {
+    let Some(sandbox) = Sandbox::open() else { return };
+    let node = sandbox.manager("n1");
+    let claim = "{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: data},
+        spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}}";
+    apply(&node, "default", claim).success();
+    for name in ["data", "other"] {
+        node.rswarm(&["volume", "create", name]).success();
+    }
+    node.until("the cluster knows both", |node| {
+        let listed = node.rswarm(&["volume", "ls", "--cluster", "-q"]).success();
+        listed.contains("data") && listed.contains("other")
+    });
+
+    node.rswarm(&["volume", "prune", "--all", "--force"]).success();
+    assert_eq!(node.rswarm(&["volume", "ls", "-q"]).success(), "data\n");
+}
+
+#[test]
 fn each_run_of_a_cron_job_pulls_the_tag_if_its_policy_says_so() {
     let Some(sandbox) = Sandbox::open() else { return };
     let node = sandbox.manager("n1");

@@ -270,6 +270,9 @@ fn a_directory_takes_backups_only_while_it_is_mounted_and_off_the_volumes_disk()
     fs::rename(&nas, &away).unwrap();
     fs::create_dir(&nas).unwrap();
     run(manager, "volume backup run data").rejected(1, &["its mount has gone"]);
+    // As on a machine that replaces the node.
+    fs::remove_dir_all(manager.state.join("backups/directories")).unwrap();
+    run(manager, "volume backup run data").rejected(1, &["its mount has gone"]);
     assert_eq!(fs::read_dir(&nas).unwrap().count(), 0);
     fs::rename(&away, &nas).unwrap();
     assert!(restore(manager, home, "copy").join("z").exists());

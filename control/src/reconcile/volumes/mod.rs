@@ -8,6 +8,7 @@ pub(crate) mod deletion;
 mod homes;
 mod inventory;
 pub(crate) mod moves;
+mod reserved;
 mod reverts;
 mod selection;
 mod switches;
@@ -21,6 +22,7 @@ pub use inventory::{
 };
 pub(crate) use inventory::{find, volumes_needed_on};
 pub use moves::is_awaited_after_move;
+pub use reserved::is_reserved;
 pub use reverts::hold_reverted_volumes;
 pub use selection::{anonymous_volume_pattern, matches_volume_pattern};
 pub(crate) use switches::describe_renamed_volume;

@@ -141,3 +141,17 @@ fn a_node_that_is_removed_takes_its_volumes_with_it() {
     testbed.commit(vec![change]).expect("it is never stale");
     assert_eq!(testbed.state.volumes().count(), 0);
 }
+
+#[test]
+fn the_volume_of_any_slot_is_reserved() {
+    let mut testbed = Testbed::new();
+    testbed.upgrade();
+    testbed.service(mounting("db", 1, "pg15{{.Task.Slot}}-data"));
+    testbed.service(mounting("kv", 1, "kv-{{.Task.Index}}"));
+
+    for (name, expected) in
+        [("pg1512-data", true), ("kv-0", true), ("kv-7", true), ("kv-7b", false), ("pg16-data", false)]
+    {
+        assert_eq!(is_reserved(&testbed.state, name), expected, "{name}");
+    }
+}

@@ -1,5 +1,5 @@
 //! Guards the directories that users name as destinations. Without its mount, such a path is an empty directory on the
-//! node's own disk. So the first write leaves a marker there, and the node remembers that it has.
+//! node's own disk. So the first write leaves a marker there, and the node and the cluster remember that it has.
 
 use rswarm_proto::v1 as pb;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
@@ -27,7 +27,7 @@ fn check_mount(store: &Path, directory: &Path, request: &pb::RepositoryRequest) 
     let records = store.join(RECORDS_DIR);
     let record = records.join(rswarm_containers::upload::digest(request.directory.as_bytes()));
     let is_known = record.try_exists()?;
-    if is_known && !marker.try_exists()? {
+    if (is_known || request.was_used) && !marker.try_exists()? {
         return Err(io::Error::other(format!(
             "its mount has gone; mount it again, or create the file {} to use it as it is",
             marker.display()

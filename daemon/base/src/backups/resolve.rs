@@ -46,7 +46,7 @@ _ => Status::failed_precondition(error.to_string()),
     })
 }
 
-/// Like [`destination`], and notes whether its node has the data of `volume`.
+/// Like [`destination`], and notes whether its node has the data of `volume`, and whether it has had its backups.
 pub fn destination_for_writing(
     state: &State,
     volume: &str,
@@ -57,5 +57,7 @@ pub fn destination_for_writing(
     let node = resolved.node.parse().ok().and_then(|id| state.node(id));
     resolved.needs_other_disk =
         node.is_some_and(|node| backups::check_backup_is_off_node(state, volume, node).is_err());
+    let repository = state.backup_policy(volume).and_then(|policy| policy.repository(name));
+    resolved.was_used = repository.is_some_and(|repository| repository.has_snapshots || repository.is_lost);
     Ok(resolved)
 }

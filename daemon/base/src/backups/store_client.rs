@@ -33,6 +33,7 @@ impl StoreClient {
             Self::Node { channel, destination, failing_since } => {
                 request.directory.clone_from(&destination.directory);
                 request.needs_other_disk = destination.needs_other_disk;
+                request.was_used = destination.was_used;
                 (channel.clone(), failing_since)
             }
         };

@@ -28,8 +28,9 @@ impl Prune {
         let response = super::cluster::list_if_tracked(cx).await;
         let response =
             response.context("cannot determine which volumes are needed by services")?.unwrap_or_default();
-        let is_needed =
-            |name: &str| response.volumes.iter().any(|it| it.name == name && !it.services.is_empty());
+        let is_needed = |name: &str| {
+            response.volumes.iter().any(|it| it.name == name && (it.is_reserved || !it.services.is_empty()))
+        };
         // The names in the selected namespace have no prefix.
         let is_in_other_namespace = |name: &str| name.contains('/');
         let unwanted = |volume: &&pb::Volume| {
