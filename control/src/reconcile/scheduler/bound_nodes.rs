@@ -18,7 +18,7 @@ use std::sync::Arc;
 pub(crate) struct BoundNodes {
     /// The nodes to which the task is bound; any one of them will do.
     pub(super) nodes: BTreeSet<NodeId>,
-    /// The reason why other nodes cannot take the task; `None` for a task of a global service.
+    /// The reason why other nodes cannot take the task; `None` for a task of a global service, or a preference.
     reason: Option<String>,
     /// Advice for the user if the task waits.
     pub(super) fix_hint: String,
@@ -84,7 +84,22 @@ pub(crate) fn for_task(state: &State, task: &Task) -> Option<BoundNodes> {
     }
     let first = placement_group::initial_home_candidates(state, task);
     let first = first.map(|(nodes, reason)| BoundNodes::restricted_to(nodes, reason, String::new()));
-    first.or_else(|| bind_to_shared_paths(state, &volumes)).or(by_name)
+    let bound = first.or_else(|| bind_to_shared_paths(state, &volumes)).or(by_name);
+    bound.or_else(|| prefer_nodes_without_backups(state, &volume_uses))
+}
+
+/// Keeps a new volume off the nodes that take its backups, if another node will do. Spreading replicas matters more.
+fn prefer_nodes_without_backups(state: &State, volume_uses: &[VolumeUse]) -> Option<BoundNodes> {
+    let is_protected =
+        |used: &&VolumeUse| !is_per_task(&used.source) && state.backup_policy(&used.name).is_some();
+    let protected: Vec<_> = volume_uses.iter().filter(is_protected).collect();
+    protected.first()?;
+
+    let has_backups =
+        |node: &Node| protected.iter().any(|used| state.is_backup_destination(&used.name, node));
+    state.nodes().find(|node| has_backups(node))?;
+    let nodes = state.nodes().filter(|node| !has_backups(node)).map(|node| node.id).collect();
+    Some(BoundNodes { nodes, reason: None, fix_hint: String::new(), is_required: false })
 }
 
 /// Binds a task to the home node that holds the only current copy of its volumes; `None` if none of the volumes has

@@ -67,7 +67,13 @@ pub(super) fn initial_home_candidates(state: &State, task: &Task) -> Option<(BTr
     let nodes: BTreeSet<NodeId> = match preferred.filter(fits) {
         Some(node) => [node.id].into(),
         None if units.len() < 2 => return None,
-        None => state.nodes().filter(fits).map(|node| node.id).collect(),
+        None => {
+            let has_backups =
+                |node: &&Arc<Node>| names.iter().any(|name| state.is_backup_destination(name, node));
+            let (with_backups, others): (Vec<_>, Vec<_>) = state.nodes().filter(fits).partition(has_backups);
+            let candidates = if others.is_empty() { with_backups } else { others };
+            candidates.into_iter().map(|node| node.id).collect()
+        }
     };
     Some((nodes, format!("{services} share {} and must fit on one node", first.describe())))
 }

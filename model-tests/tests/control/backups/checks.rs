@@ -185,3 +185,29 @@ fn a_backup_that_stops_writers_waits_for_a_running_job() {
         assert!(run_id(&world).is_some());
     }
 }
+
+#[test]
+fn a_new_volume_avoids_the_node_of_its_backups() {
+    for (destination, other, users) in [("n1", "n2", 1), ("n2", "n1", 1), ("n1", "n2", 2), ("n2", "n1", 2)] {
+        let mut world = World::new();
+        for name in ["n1", "n2"] {
+            world.join(name, Role::Worker, capacity(8)).unwrap();
+        }
+        world.settle();
+        let declare = |name: &&str| DeclaredService {
+            spec: described(&["service", name, "volume=data"], spec(name, 1, "demo")),
+            fields: ["mounts".to_owned()].into(),
+            networks: Vec::new(),
+        };
+        let backup = BackupSpec { destinations: vec![format!("node:{destination}")], ..Default::default() };
+        let set = DeclaredSet {
+            owner: "shop".into(),
+            services: ["db", "worker"][..users].iter().map(declare).collect(),
+            backups: [("data".into(), backup)].into(),
+            ..DeclaredSet::default()
+        };
+        submit(&mut world, Request::ApplySet(set)).unwrap();
+        world.run(Duration::from_secs(2));
+        assert_eq!(world.state.volume("data").expect("a volume").home, Some(world.node_named(other)));
+    }
+}
