@@ -225,6 +225,15 @@ fn run_name(state: &State, job: &CronJob, at: WallTime, manual: bool) -> Option<
     candidates.find(|name| !is_name_taken(state, name) && job.history.iter().all(|run| run.name != *name))
 }
 
+/// Whether `name` has the form of a run of the cron job `job`. The log of a removed run records only its name.
+pub fn is_run_name(job: &str, name: &str) -> bool {
+    let suffix = name.strip_prefix(job).and_then(|rest| rest.strip_prefix('-'));
+    let Some((date, time)) = suffix.and_then(|suffix| suffix.split_once('-')) else { return false };
+    let time = time.strip_suffix(|letter: char| letter.is_ascii_lowercase()).unwrap_or(time);
+    let mut digits = date.bytes().chain(time.bytes());
+    date.len() == 8 && [4, 6].contains(&time.len()) && digits.all(|byte| byte.is_ascii_digit())
+}
+
 fn is_name_taken(state: &State, name: &str) -> bool {
     state.service_by_name(name).is_some() || state.cron_job(name).is_some()
 }

@@ -72,7 +72,7 @@ pub use authorization::{admit_as, authorize};
 pub use backup::BackupAction;
 pub use batch::{Authority, BatchStep, preview_batch};
 pub use cluster::{ClusterInit, bootstrap_ids, init};
-pub use cron::{CronAction, apply_cron_defaults};
+pub use cron::{CronAction, apply_cron_defaults, is_run_name};
 pub(crate) use cron::{check_run, queue_run};
 pub use data_guard::DataPolicy;
 pub use defaults::{apply_job_defaults, downgrade_to_on_failure, generate_name};

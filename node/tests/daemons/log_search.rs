@@ -177,6 +177,24 @@ fn logs_outlive_their_tasks_but_not_the_reuse_of_their_namespace() {
 }
 
 #[test]
+fn a_cron_job_selects_the_logs_of_its_runs_also_once_they_are_removed() {
+    let Some(sandbox) = Sandbox::open() else { return };
+    let nodes = cluster(&sandbox, 1, 0);
+    let node = &nodes[0];
+    for name in ["report", "report-2"] {
+        run(node, &format!("cron create --name {name} --schedule @yearly rswarm/demo --print-every 20ms"))
+            .success();
+        run(node, &format!("cron run --detach {name}")).success();
+    }
+    let matches = |name: &str| run(node, &format!("logs --raw --grep ^line.1\\b {name}")).out.lines().count();
+    node.until("both runs have logged", |_| matches("-i") == 2);
+    assert_eq!(matches("report"), 1);
+
+    run(node, "cron rm report").success();
+    node.until("its log is archived", |_| matches("report") == 1);
+}
+
+#[test]
 fn the_logs_of_a_removed_stack_keep_their_owner_and_are_missed_while_their_node_is_down() {
     let Some(sandbox) = Sandbox::open() else { return };
     let mut nodes = cluster(&sandbox, 1, 1);

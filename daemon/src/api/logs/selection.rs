@@ -2,7 +2,9 @@
 
 use super::removed::RemovedLogs;
 use super::{LogTarget, log_sources};
-use rswarm_control::admission::{Rejection, find_running_task, find_service, no_such_service_or_task};
+use rswarm_control::admission::{
+    Rejection, find_running_task, find_service, is_run_name, no_such_service_or_task,
+};
 use rswarm_control::ids::ContainerId;
 use rswarm_control::model::{Labels, Node, QualifiedName, STACK_LABEL, Service, Task, local_name, sibling};
 use rswarm_control::rules::access::View;
@@ -54,6 +56,15 @@ impl Selection {
         for name in &request.of {
             let (target, service, service_name) = match find_service(state, name) {
                 Ok(service) => (LogTarget::Service(service.id), service.id, service.spec.name.clone()),
+                Err(Rejection::NotFound(_))
+                    if let Some(job) = state.cron_job(QualifiedName::normalize(name)) =>
+                {
+                    authorize(&job.name)?;
+                    let runs = state.services().filter(|run| run.run_of.as_ref() == Some(&job.name));
+                    let selected = runs.filter(|run| is_selected(state, run, request));
+                    selection.targets.extend(selected.map(|run| LogTarget::Service(run.id)));
+                    continue;
+                }
                 Err(Rejection::NotFound(_)) => {
                     let Ok(task) = find_running_task(state, name) else {
                         if selection.removed.logs.iter().any(|(id, (_, log))| is_named(state, name, *id, log))
@@ -188,6 +199,7 @@ fn is_named(state: &State, name: &str, id: ContainerId, log: &pb::StoredLog) -> 
         .is_some_and(|service| service.id.to_string() == local_name(name));
     name == log.service_name
         || is_service_id
+        || is_run_name(name, &log.service_name)
         || local_name(name) == id.task.to_string()
         || (name == log.task_name && find_running_task(state, name).is_err())
 }
