@@ -7,17 +7,21 @@ pub use choice::{Catalog, LATEST};
 
 use crate::level;
 use crate::model::{
-    CopyLocation, Mount, Node, NodeStatus, Volume, VolumeOrigin, VolumeScope, VolumeState, is_volume_name,
+    CopyLocation, Mount, Node, NodeStatus, Observed, Service, Volume, VolumeOrigin, VolumeScope, VolumeState,
+    is_volume_name,
 };
+use crate::reconcile::orchestrator::one_shot;
 use crate::reconcile::scheduler::placement_group::rejection_reason;
 use crate::rejection::Rejection;
 use crate::rules::lookup::find_node;
 use crate::rules::volume_copies::scratch_owner;
 use crate::rules::volume_use::{VolumeIndex, VolumeSlot, is_outdated, list};
 use crate::state::State;
+use crate::time::Timestamp;
 use crate::util::spelling::sanitize_for_display;
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// Validates a volume name before it becomes part of a path.
 ///
@@ -164,6 +168,31 @@ pub fn choose_node(state: &State, names: &[String], to: &str) -> Result<(Arc<Nod
         format!("the services of volume {name} also use {}, which has not been restored", other.describe())
     }));
     Ok((node, warnings))
+}
+
+/// Warns of the migrations whose work a backup of this age lacks. They count as completed, so no deployment repeats them.
+pub fn undone_migrations(state: &State, volume: &str, age: Duration, now: Timestamp) -> Vec<String> {
+    let index = VolumeIndex::new(state);
+    let users = index.services(volume);
+    let works_on_volume = |service: &Service| {
+        let mut names = service.spec.depends_on.keys().chain([&service.spec.name]);
+        service.run_of.is_none()
+            && !service.spec.is_one_off()
+            && names.any(|name| users.contains(name.as_str()))
+    };
+    let has_completed_since = |service: &Service| {
+        let mut tasks = state.tasks_of(service.id);
+        tasks.any(|task| task.observed == Observed::Completed && now.since(task.status.at) < age)
+    };
+    let undone = state.services().filter(|service| {
+        works_on_volume(service) && has_completed_since(service) && one_shot::is_one_shot(state, service)
+    });
+    let warning = |name: &str| {
+        format!(
+            "{name} has completed since this backup was taken; `rswarm service restart {name}` runs it again"
+        )
+    };
+    undone.map(|service| warning(&service.spec.name)).collect()
 }
 
 /// Whether a reachable node still runs a task on a previous copy of a volume.

@@ -9,6 +9,7 @@ use download::{download, is_lost, wait_until};
 use pb::restore_volume_event::{Done, What};
 use rswarm_base::clock;
 use rswarm_base::rpc::{Sink, Stream, stream_from_channel};
+use rswarm_control::WallTime;
 use rswarm_control::admission::{self, BackupAction, Request};
 use rswarm_control::model::{Node, Upload, VolumeOrigin};
 use rswarm_control::reconcile::backups::restore::{self as plan, LATEST};
@@ -205,6 +206,11 @@ impl RestoreJob {
                 self.send(target, What::Warning(format!("a newer backup of {volume} may exist: {error}")))
                     .await;
             }
+        }
+        let age = self.control.manager()?.wall_time().await?.since(WallTime(snapshot.time_ms));
+        let now = clock::cluster_time_after(state.cluster_time());
+        for warning in plan::undone_migrations(state, target, age, now) {
+            self.send(target, What::Warning(warning)).await;
         }
         let report = |progress| self.report(target, progress);
         let adoption = loop {

@@ -1,7 +1,7 @@
 use super::*;
 use crate::admission::{DataPolicy, Request, VolumeAction};
 use crate::ids::NodeId;
-use crate::model::{BackupPolicy, BackupResult, ServiceSpec, VolumeCopy};
+use crate::model::{BackupPolicy, BackupResult, Condition, Mode, RestartCondition, ServiceSpec, VolumeCopy};
 use crate::reconcile::backups::SnapshotInfo;
 use crate::reconcile::volumes::record_reported_copies;
 use crate::state::Change;
@@ -242,4 +242,28 @@ fn latest_is_rejected_if_the_newest_backup_has_vanished() {
         assert!(choose(&listing("a"), state, "data", "old").is_ok());
         assert!(choose(&listing("b"), state, "data", "latest").is_ok());
     }
+}
+
+#[test]
+fn a_backup_from_before_a_migration_warns_that_it_has_to_run_again() {
+    let (mut testbed, _) = running(database());
+    let mode = Mode::ReplicatedJob { completions: 1, max_concurrent: 1, deadline: Duration::ZERO };
+    let job = |name: &str| {
+        let once = with_task(spec(name, 1), |task| task.restart.condition = RestartCondition::None);
+        ServiceSpec { mode: mode.clone(), ..once }
+    };
+    let depends_on = [("db".to_owned(), Condition::Started)].into();
+    let migrate = testbed.service(ServiceSpec { depends_on, ..job("migrate") });
+    let unrelated = testbed.service(job("unrelated"));
+    testbed.settle();
+    for job in [migrate, unrelated] {
+        testbed.report(testbed.tasks(job)[0].id, Observed::Completed);
+    }
+    testbed.tick();
+    testbed.pass(Duration::from_secs(60));
+
+    let warnings = |age| undone_migrations(&testbed.state, "data", Duration::from_secs(age), testbed.now);
+    assert_eq!(warnings(30), [""; 0]);
+    let [warning] = &warnings(90)[..] else { panic!("{:?}", warnings(90)) };
+    assert!(warning.contains("rswarm service restart migrate"), "{warning}");
 }
