@@ -179,9 +179,24 @@ pub(super) fn set(
 }
 
 pub(super) fn remove(state: &State, volume: &str) -> AdmissionResult {
-    let mut changes = vec![find(state, volume)?.removal_change()];
-    changes.extend(replicas::followers(state, volume).map(BackupPolicy::removal_change));
-    Ok((changes, RequestResult::Done))
+    let policy = find(state, volume)?;
+    let policies: Vec<_> = [&policy].into_iter().chain(replicas::followers(state, volume)).collect();
+    policies.iter().try_for_each(|policy| check_holds_no_service(state, policy))?;
+    Ok((policies.into_iter().map(BackupPolicy::removal_change).collect(), RequestResult::Done))
+}
+
+/// In a restored cluster, only its policy keeps a volume that is newer than the backup from starting empty.
+fn check_holds_no_service(state: &State, policy: &BackupPolicy) -> Result<(), Rejection> {
+    let name = &policy.volume;
+    if policy.suspended != BackupPolicy::SUSPENDED_BY_RESTORE || !state.is_new_volume(name) {
+        return Ok(());
+    }
+    let index = VolumeIndex::new(state);
+    let Some(service) = index.services(name).pop_first() else { return Ok(()) };
+    Err(Rejection::FailedPrecondition(format!(
+        "{service} waits for the data of volume {name}, and would start without it if the backup policy were removed\n\
+         help: `rswarm volume restore {name} latest` restores it, and `rswarm volume backup resume {name}` starts it empty"
+    )))
 }
 
 fn store(state: &State, policy: BackupPolicy) -> AdmissionResult {

@@ -1,13 +1,21 @@
 //! Queries about the holds of a restored cluster.
 
 use super::State;
-use crate::model::{Activity, RestoreHolds};
+use crate::model::{Activity, RestoreHolds, VolumeOrigin, VolumeState};
 use crate::time::Timestamp;
 
 impl State {
     /// The holds, if the cluster was restored and has not been resumed.
     pub fn restore_holds(&self) -> Option<&RestoreHolds> {
         self.cluster()?.holds.as_ref()
+    }
+
+    /// Whether a volume would start empty, although no user has asked for that.
+    pub(crate) fn is_new_volume(&self, name: &str) -> bool {
+        let has_no_data = self.volume(name).is_none_or(|volume| {
+            volume.state == VolumeState::Unplaced && volume.origin != VolumeOrigin::Empty
+        });
+        has_no_data && !self.volumes().any(|(_, names)| names.contains(name))
     }
 
     /// Whether an activity waits for the cluster to be resumed.

@@ -1,6 +1,6 @@
 //! The tasks that a restored cluster does not place until it is resumed.
 
-use crate::model::{Activity, BackupPolicy, NodeStatus, Service, Task, VolumeOrigin, VolumeState};
+use crate::model::{Activity, BackupPolicy, NodeStatus, Service, Task};
 use crate::rules::volume_use::VolumeUse;
 use crate::state::State;
 use crate::state::one_shots::is_one_shot;
@@ -19,11 +19,7 @@ pub(super) fn reason_to_wait(state: &State, task: &Task, volume_uses: &[VolumeUs
 /// Why a volume may have data that the backup did not know of.
 fn reason_not_to_create(state: &State, used: &VolumeUse) -> Option<String> {
     let name = &used.name;
-    let is_new = || {
-        state.volume(name).is_none_or(|volume| {
-            volume.state == VolumeState::Unplaced && volume.origin != VolumeOrigin::Empty
-        }) && !state.volumes().any(|(_, names)| names.contains(name))
-    };
+    let is_new = || state.is_new_volume(name);
     let is_held = match state.backup_policy(name) {
         Some(policy) => Some(policy.suspended == BackupPolicy::SUSPENDED_BY_RESTORE),
         // A new replica's volume is about to get its policy.
@@ -34,7 +30,7 @@ fn reason_not_to_create(state: &State, used: &VolumeUse) -> Option<String> {
     };
     if let Some(is_held) = is_held {
         return (is_held && is_new()).then(|| format!(
-            "volume {name} may have backups from before the cluster was restored; `rswarm volume restore {name}` restores \
+            "volume {name} may have backups from before the cluster was restored; `rswarm volume restore {name} latest` restores \
              it, and `rswarm volume backup resume {name}` starts it empty"
         ));
     }
