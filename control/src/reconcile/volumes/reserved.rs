@@ -11,7 +11,8 @@ pub fn is_reserved(state: &State, name: &str) -> bool {
 
 fn has_claim(state: &State, name: &str) -> bool {
     let manifests = state.manifests_in(namespace_of(name));
-    let mut claims = manifests.filter(|it| [Manifest::CLAIM, Manifest::RETAINED_CLAIM].contains(&&*it.kind));
+    let mut claims = manifests
+        .filter(|manifest| [Manifest::CLAIM, Manifest::RETAINED_CLAIM].contains(&manifest.kind.as_str()));
     // If a claim's name is no valid volume name, its volume has the start of that name, `_` and a hash.
     let start = local_name(name).split_once('_').map(|(start, _)| start);
     claims.any(|claim| claim.name == local_name(name) || start == Some(&format!("{:.100}", claim.name)))

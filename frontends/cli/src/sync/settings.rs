@@ -166,7 +166,7 @@ async fn warn_about_webhook(
     let host = spec.webhook_host.to_ascii_lowercase();
     let probe = pb::list_routes_request::Probe { is_tls: true, host, path, ..Default::default() };
     let request = pb::ListRoutesRequest { probe: Some(probe), ..Default::default() };
-    // The sync is already stored, and `rswarm status` reports the same.
+    // The sync is already stored, so the command has succeeded.
     let Ok(response) = client.control.list_routes(request).await else { return Ok(()) };
 
     let problems = response.into_inner().routes.into_iter().filter_map(webhook_problem);

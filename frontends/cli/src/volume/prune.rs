@@ -29,7 +29,8 @@ impl Prune {
         let response =
             response.context("cannot determine which volumes are needed by services")?.unwrap_or_default();
         let is_needed = |name: &str| {
-            response.volumes.iter().any(|it| it.name == name && (it.is_reserved || !it.services.is_empty()))
+            let mut listed = response.volumes.iter().filter(|listed| listed.name == name);
+            listed.any(|listed| listed.is_reserved || !listed.services.is_empty())
         };
         // The names in the selected namespace have no prefix.
         let is_in_other_namespace = |name: &str| name.contains('/');
