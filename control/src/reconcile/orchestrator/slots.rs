@@ -83,7 +83,16 @@ fn overlapping_pair(
     service: &Service,
     present: &[Arc<Task>],
 ) -> Option<Vec<Arc<Task>>> {
-    let outgoing = |task: &Arc<Task>| update::needs_replacement(builder.state(), service, task);
+    let state = builder.state();
+    let has_successor = present.iter().any(|task| !update::needs_replacement(state, service, task));
+    let outgoing = |task: &Arc<Task>| {
+        if has_successor || update::replaces_outdated(service) {
+            update::needs_replacement(state, service, task)
+        } else {
+            // A paused update replaces a task that leaves its node with one of the stable revision.
+            update::must_leave_node(state, service, task)
+        }
+    };
     let (old, new): (Vec<_>, Vec<_>) = present.iter().cloned().partition(outgoing);
     let old = preferred_task(&old).filter(|task| task.observed == Observed::Running)?.clone();
     let new = preferred_task(&new)?.clone();
