@@ -24,7 +24,7 @@ pub use directory::{
 };
 pub use names::{DiscoverySettings, NamedEntry};
 pub use pools::find_frontend;
-pub(crate) use pools::pooled_version;
+pub use pools::pooled_version;
 pub use split::remove_standby;
 pub use subsets::{PortOverride, Selection};
 

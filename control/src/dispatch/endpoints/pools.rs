@@ -16,7 +16,7 @@ type TaskEntries = Vec<(NetworkAddress, TaskEntry)>;
 const STANDBY_VERSION: u64 = u64::MAX;
 
 /// The spec version under which a frontend lists a backend's canary, and gateways report its requests.
-pub(crate) fn pooled_version(backend: ServiceId, spec_version: u64) -> u64 {
+pub fn pooled_version(backend: ServiceId, spec_version: u64) -> u64 {
     (backend.0 ^ spec_version) | (1 << 63)
 }
 

@@ -4,7 +4,7 @@
 pub mod analysis;
 
 use crate::dispatch::endpoints::pooled_version;
-use crate::model::{Canary, CanaryPhase, NodeStatus, Service, Task, same_namespace};
+use crate::model::{Canary, CanaryPhase, NamedEndpoint, NodeStatus, Service, Task, same_namespace};
 use crate::reconcile::orchestrator::canary::{phase_change, promotion, ready_count, rollback, serving_tasks};
 use crate::reconcile::orchestrator::{desired_task_count, format_seconds};
 use crate::rules::http;
@@ -126,13 +126,16 @@ fn evidence(
 
 /// The service whose HTTP routes lead to a canary: its own, or else the frontend of one of its pools.
 fn routed_service<'a>(state: &'a State, service: &'a Service) -> Option<&'a Service> {
-    let is_frontend = |other: &&Service| {
-        let pool =
-            other.spec.endpoint.frontend().and_then(|pool| service.spec.endpoint.find_named(pool.name()));
-        pool.is_some() && same_namespace(&other.spec.name, &service.spec.name)
-    };
-    let frontends = state.services().map(AsRef::as_ref).filter(is_frontend);
+    let frontends = state.services().map(AsRef::as_ref).filter(|other| is_backend_of(service, other));
     [service].into_iter().chain(frontends).find(|candidate| has_routes(state, candidate))
+}
+
+/// Whether a pool leads to a service's new tasks. A former backend keeps the pool's name, but none of its ports.
+pub fn is_backend_of(service: &Service, frontend: &Service) -> bool {
+    let pool =
+        frontend.spec.endpoint.frontend().and_then(|pool| service.spec.endpoint.find_named(pool.name()));
+    let has_ports = pool.and_then(NamedEndpoint::ports).is_some_and(|ports| !ports.is_empty());
+    has_ports && same_namespace(&frontend.spec.name, &service.spec.name)
 }
 
 fn has_routes(state: &State, service: &Service) -> bool {
