@@ -79,17 +79,29 @@ pub(super) fn apply(
 
 /// Removes all objects of the stack `owner`, including objects created with the Docker CLI.
 pub(super) fn remove(state: &State, owner: &str, now: Timestamp) -> AdmissionResult {
+    remove_interrupting(state, owner, |_| true, now)
+}
+
+/// Like [`remove`], but stops only the selected ones among the pruned services and cron jobs that are finishing a run.
+fn remove_interrupting(
+    state: &State,
+    owner: &str,
+    is_selected: impl Fn(&str) -> bool,
+    now: Timestamp,
+) -> AdmissionResult {
     support::check_stacks(state)?;
     let owner = QualifiedName::normalize(owner);
     let is_released = !state.releases_of(owner).is_empty();
     let mut owned = OwnedObjects::with_one_offs(state, owner);
-    let is_leaving = |declaration: &Declaration| declaration.abandoned && declaration.owner == owner;
-    owned.services.extend(
-        state.services().filter(|service| service.declaration.as_ref().is_some_and(is_leaving)).cloned(),
-    );
-    owned
-        .cron_jobs
-        .extend(state.cron_jobs().filter(|job| job.declaration.as_ref().is_some_and(is_leaving)).cloned());
+    let is_leaving = |name: &str, declaration: Option<&Declaration>| {
+        declaration.is_some_and(|declaration| declaration.abandoned && declaration.owner == owner)
+            && is_selected(name)
+    };
+    let services =
+        state.services().filter(|service| is_leaving(&service.spec.name, service.declaration.as_ref()));
+    owned.services.extend(services.cloned());
+    let cron_jobs = state.cron_jobs().filter(|job| is_leaving(&job.name, job.declaration.as_ref()));
+    owned.cron_jobs.extend(cron_jobs.cloned());
     if owned
         .services
         .iter()

@@ -246,7 +246,9 @@ fn down(
     let removed = workload_names(selected);
     let left = &workload_names(&owned) - &removed;
     if left.is_empty() && state.manifests_of(change.stack()).next().is_none() {
-        return Ok(super::remove(state, change.stack(), now)?.0);
+        let is_named =
+            |name: &str| change.services.iter().any(|named| QualifiedName::normalize(named) == name);
+        return Ok(super::remove_interrupting(state, change.stack(), is_named, now)?.0);
     }
 
     let unrelated = owned.clone().without_services(&removed);
