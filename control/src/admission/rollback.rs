@@ -134,11 +134,15 @@ fn restored_spec(
     options: RequestOptions,
 ) -> ServiceSpec {
     let mut spec = service.restored_spec(target.entry);
-    // Within one version, a rotation is itself the change that is undone.
-    let is_same_version = target.version == service.current_record().version;
     let stable = service.traffic_split().and(service.stable_revision());
     let keeps_stable_tasks = stable.is_some_and(|stable| stable.spec.task == spec.task);
-    if !(options.restores_secrets || is_same_version || keeps_stable_tasks) {
+    if options.restores_secrets || keeps_stable_tasks {
+        return spec;
+    }
+    // Within one version, a rotation is itself the change that is undone.
+    if target.version == service.current_record().version {
+        history::keep_data_of_return(state, service, target.entry, &mut spec);
+    } else {
         history::keep_rotated_data(state, service, target.entry, &mut spec);
     }
     spec

@@ -45,7 +45,7 @@ impl Service {
         });
         let has_returned = feature_level >= RETURN_TO_STABLE_LEVEL && self.returns_to_stable();
         let previous_stable = if is_unproven && !has_returned {
-            self.stable().or_else(|| self.last_good_stable())
+            self.stable().filter(|stable| !self.is_discarded(*stable)).or_else(|| self.last_good_stable())
         } else {
             self.stable().filter(|_| self.spec.is_partitioned())
         };
@@ -56,6 +56,12 @@ impl Service {
     pub(crate) fn next_stable_spec(&self, feature_level: u32) -> &ServiceSpec {
         let earlier = self.earlier_revision(self.next_stable(feature_level).revision);
         earlier.map_or(&self.spec, |revision| &revision.spec)
+    }
+
+    /// Whether a rollback has undone a revision before it had served.
+    fn is_discarded(&self, stable: StableRevision) -> bool {
+        let record = self.earlier_revision(stable.revision).and_then(|revision| revision.record);
+        record.is_some_and(|record| record.withdrawn && record.outcome != super::RevisionOutcome::Served)
     }
 
     /// Whether the current update only restores the tasks that served before it, so that its spec needs no proof.

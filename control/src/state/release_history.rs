@@ -36,14 +36,15 @@ pub fn is_withdrawn(state: &State, release: &Release) -> bool {
     is_undone(state, release) || !release.withdrawn_services.is_empty()
 }
 
-/// The last release before `release` in which a service has served with a version that is not withdrawn.
+/// The last release before `release` in which a service has served with a version that is not withdrawn. A rollback to
+/// `release` has that version too, and is retained for longer.
 pub(crate) fn release_before_withdrawal<'a>(
     state: &'a State,
     release: &Release,
     service: &str,
 ) -> Option<&'a Arc<Release>> {
     state.releases_of(&release.set.owner).into_iter().rfind(|earlier| {
-        earlier.number < release.number
+        (earlier.number < release.number || earlier.rollback_to == Some(release.number))
             && earlier.versions.contains_key(service)
             && !earlier.withdrawn_services.contains(service)
             && !earlier.unnamed.contains(service)

@@ -15,9 +15,13 @@ impl State {
     /// Like [`Self::sync_of`], if the sync has deployed the stack from manifests and no user has taken it over.
     pub fn sync_of_manifests(&self, stack: &str) -> Option<(&GitSync, &SyncedStack)> {
         let synced = self.sync_of(stack).filter(|(_, stack)| !stack.paused)?;
-        let last = self.releases_of(stack).pop()?;
-        // Only a rollback has no digest, and only a change of the sync's URL makes the origin differ.
-        let is_rollback = last.set.source_kind() == Source::Manifests && self.is_from_sync(&last.set);
+        let releases = self.releases_of(stack);
+        let last = releases.last()?;
+        // Only a rollback has no digest. The sync may have returned to a release that a user had deployed.
+        let is_restored =
+            synced.1.release != 0 && releases.iter().any(|release| release.has_synced_manifests());
+        let is_rollback =
+            last.set.source_kind() == Source::Manifests && (is_restored || self.is_from_sync(&last.set));
         (last.has_synced_manifests() || is_rollback).then_some(synced)
     }
 

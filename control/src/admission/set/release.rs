@@ -4,7 +4,7 @@ use super::{DeclaredSet, Done, OwnedObjects, object_outcomes};
 use crate::ids::{ContentId, PayloadId};
 use crate::model::{
     ContentKind, DeclaredService, ObjectKind, ObjectRef, Release, ReleaseOutcome, Service, ServiceSpec,
-    Source, same_namespace,
+    Source, qualify, same_namespace,
 };
 use crate::reconcile::history;
 use crate::reconcile::orchestrator::one_shot;
@@ -243,8 +243,12 @@ pub(super) fn build_rollback_set(state: &State, target_release: &Release) -> Dec
         OwnedObjects::declared_spec(state, name).is_some()
             && !later_releases().any(|release| has_changed(release, name))
     };
-    let keep: BTreeSet<String> =
+    let mut keep: BTreeSet<String> =
         target_release.unnamed.iter().filter(is_untouched).chain(&target_release.set.keep).cloned().collect();
+    // A workload that was waiting for a sync to prune it is only among the release's manifests.
+    let workloads = target_release.manifests.iter().filter(|manifest| !manifest.revisions.is_empty());
+    let names = workloads.map(|workload| qualify(&workload.namespace, &workload.name));
+    keep.extend(names.filter(|name| declaration_in(target_release, name).is_none()));
     let mut set = DeclaredSet { prune: true, ..target_release.set.clone() };
     set.services.retain(|service| !keep.contains(&service.spec.name));
     set.autoscale.retain(|name, _| !keep.contains(name));

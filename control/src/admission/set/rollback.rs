@@ -5,7 +5,8 @@ use super::draft::{Draft, Entry};
 use super::{OwnedObjects, plan_release, release};
 use crate::ids::PayloadId;
 use crate::model::{
-    DeclaredSet, Manifest, QualifiedName, Release, ReleaseOutcome, Reversal, RevisionCause, Service,
+    ContentFile, DeclaredSet, Manifest, QualifiedName, Release, ReleaseOutcome, Reversal, RevisionCause,
+    Service,
 };
 use crate::reconcile::history::{self, CanaryReversion, Selector, Standing, Target};
 use crate::reconcile::orchestrator::one_shot;
@@ -113,7 +114,7 @@ pub(super) fn without_unserved_versions(state: &State, target: &Release) -> Rele
     {
         let Some(service) = state.service_by_name(&declared.spec.name) else { continue };
         let name = &service.spec.name;
-        if target.versions.get(name).and_then(|version| service.has_served(*version)) != Some(false) {
+        if target.versions.get(name).is_none_or(|version| may_have_served(&releases, service, *version)) {
             continue;
         }
         let mut earlier = releases
@@ -139,6 +140,21 @@ pub(super) fn without_unserved_versions(state: &State, target: &Release) -> Rele
         }
     }
     sound
+}
+
+/// The revisions of a service do not outlast its removal, so the releases that have named a version stand in for them.
+fn may_have_served(releases: &[&Arc<Release>], service: &Service, version: u64) -> bool {
+    let name = &service.spec.name;
+    let has_failed_before = || {
+        let mut sources = releases
+            .iter()
+            .filter(|release| release.versions.get(name) == Some(&version) && !release.unnamed.contains(name))
+            .peekable();
+        version != service.desired_version()
+            && sources.peek().is_some()
+            && sources.all(|release| release.outcome == Some(ReleaseOutcome::Failed))
+    };
+    service.has_served(version).unwrap_or_else(|| !has_failed_before())
 }
 
 /// Gives the services that were rolled back from a release their earlier declarations, with what those refer to.
@@ -245,6 +261,7 @@ pub(super) fn unpin_external_data(state: &State, set: &mut DeclaredSet) {
         // New data would rerun a job.
         let job = state.service_by_name(&declared.spec.name).filter(|service| service.spec.mode.is_job());
         let job = job.filter(|job| !one_shot::is_one_shot(state, job));
+        let service = state.service_by_name(&declared.spec.name).filter(|_| job.is_none());
         let containers = &mut Arc::make_mut(&mut declared.spec.task).containers;
         for (kind, file) in containers.iter_mut().flat_map(|container| container.options.content_files_mut())
         {
@@ -255,7 +272,18 @@ pub(super) fn unpin_external_data(state: &State, set: &mut DeclaredSet) {
                 file.content = content.id;
                 file.version = 0;
                 file.payload = PayloadId::default();
+            } else if let Some(latest) = service.and_then(|service| latest_data(service, file)) {
+                file.version = latest.version;
+                file.payload = latest.payload;
             }
         }
     }
+}
+
+/// The newest data that a service has had of a secret or config, which may have been removed since.
+fn latest_data<'a>(service: &'a Service, file: &ContentFile) -> Option<&'a ContentFile> {
+    let specs = service.previous.iter().map(|revision| &revision.spec).chain([&service.spec]);
+    let used = specs.flat_map(|spec| spec.task.content_files());
+    let newer = used.filter(|used| used.content == file.content && used.version > file.version);
+    newer.max_by_key(|used| used.version)
 }

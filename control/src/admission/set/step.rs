@@ -12,7 +12,7 @@ use super::fields::three_way_merge;
 use super::owned::resolve_owner;
 use super::{OwnedObjects, compose, removal, scheduled};
 use crate::ids::{ContentId, NetworkId, ServiceId};
-use crate::model::{BackupSpec, CronSpec, Endpoint, Service, ServiceSpec, dependency_order};
+use crate::model::{BackupSpec, ContentFile, CronSpec, Endpoint, Service, ServiceSpec, dependency_order};
 use crate::model::{ContentSpec, Declaration, DeclaredService, DeclaredSet, Network, NetworkSpec};
 use crate::reconcile::orchestrator::one_shot;
 use crate::state::{Change, Object, State};
@@ -396,7 +396,14 @@ fn declare_service(
 fn only_rotates_run(before: &State, state: &State, service: &Service, changes: &[Change]) -> bool {
     let Some(Change::UpdateService { spec, .. }) = changes.first() else { return false };
     let mut unrotated = ServiceSpec::clone(spec);
-    unrotated.copy_data_from(&service.spec, |file| history::is_rotated(state, service, file));
+    // A rotation that a canary has rejected gives way to the file's data.
+    let is_undone = |file: &ContentFile| {
+        let used = service.spec.task.matching_content_file(file);
+        let version = used.and_then(|used| state.content(used.content)?.versions.get(&used.version));
+        version.is_some_and(|version| version.rotated && version.rejected)
+    };
+    unrotated
+        .copy_data_from(&service.spec, |file| history::is_rotated(state, service, file) || is_undone(file));
     spec.task != service.spec.task
         && unrotated.task == service.spec.task
         && one_shot::keeps_its_data(before, service)

@@ -3,7 +3,7 @@
 mod revisions;
 pub(crate) mod target;
 
-pub(crate) use revisions::{fallback_after_update, keep_later_scaling};
+pub(crate) use revisions::{fallback_after_update, keep_later_scaling, last_good_revision};
 pub use revisions::{fallback_revision, revision_target};
 pub use target::{Selector, Standing, Target};
 

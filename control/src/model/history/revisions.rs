@@ -60,6 +60,13 @@ pub(crate) fn fallback_after_update<'a>(service: &'a Service, spec: &ServiceSpec
     rollback_target(candidates, Selector::Default).map(|target| target.entry)
 }
 
+/// The latest revision that has served and is not withdrawn, even if it has the current version.
+pub(crate) fn last_good_revision(service: &Service) -> Option<&Revision> {
+    let mut candidates = candidates(service);
+    candidates.iter_mut().for_each(|candidate| candidate.is_earlier = true);
+    rollback_target(candidates, Selector::Default).map(|target| target.entry)
+}
+
 /// Gives `spec`, which restores `target`, a replica count that was set after the update that is undone.
 pub(crate) fn keep_later_scaling(service: &Service, target: &Revision, spec: &mut ServiceSpec) {
     let undone = service.earlier_revision(target.number + 1);

@@ -12,4 +12,6 @@ pub(crate) use crate::state::release_history::{
     has_served_release, is_rollback_waiting, last_served_release, original_release,
 };
 pub use crate::state::release_history::{is_withdrawn, release_target};
-pub(crate) use revert::{CanaryReversion, is_rotated, keep_rotated_data, revert_canary, with_current_data};
+pub(crate) use revert::{
+    CanaryReversion, is_rotated, keep_data_of_return, keep_rotated_data, revert_canary, with_current_data,
+};

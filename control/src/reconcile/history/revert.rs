@@ -28,6 +28,30 @@ pub(crate) fn keep_rotated_data(state: &State, service: &Service, target: &Revis
     }
 }
 
+/// Gives `spec`, which restores `target` within the current version, the rotations that a later return to that version
+/// has kept.
+pub(crate) fn keep_data_of_return(
+    state: &State,
+    service: &Service,
+    target: &Revision,
+    spec: &mut ServiceSpec,
+) {
+    let version = service.current_record().version;
+    let mut revisions = service.previous.iter().zip(service.records());
+    let other = revisions.rfind(|(_, record)| record.version != version);
+    let Some((other, _)) = other.filter(|(other, _)| other.number > target.number) else { return };
+    let next = service.previous.iter().find(|revision| revision.number > other.number);
+    let returned = next.map_or(&service.spec, |revision| &revision.spec);
+
+    for file in spec.content_files_mut() {
+        let kept = returned.task.matching_content_file(file).filter(|kept| kept.version > file.version);
+        if let Some(kept) = kept.filter(|kept| is_rotated(state, service, kept)) {
+            file.version = kept.version;
+            file.payload = kept.payload;
+        }
+    }
+}
+
 /// What a stack's rollback does with a service whose canary it undoes.
 pub(crate) enum CanaryReversion {
     /// The stable tasks stay, even if the release has older secrets and configs.

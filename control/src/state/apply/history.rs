@@ -213,7 +213,8 @@ impl Transaction {
     }
 }
 
-/// Drops the oldest revisions beyond the limit, except the stable one and those that a rollback would return to.
+/// Drops the oldest revisions beyond the limit, except the stable one and those that a rollback would return to,
+/// now or after the next update.
 pub(super) fn prune_revisions(service: &mut Service) {
     if service.previous.len() <= Service::PREVIOUS_MAX {
         return;
@@ -221,9 +222,8 @@ pub(super) fn prune_revisions(service: &mut Service) {
     let mut spared = Vec::from_iter(service.stable().map(|stable| stable.revision));
     if service.record.is_some() {
         let target = history::revision_target(service, Selector::Default).ok().map(|target| target.entry);
-        spared.extend(
-            target.into_iter().chain(history::fallback_revision(service)).map(|revision| revision.number),
-        );
+        let targets = [target, history::fallback_revision(service), history::last_good_revision(service)];
+        spared.extend(targets.into_iter().flatten().map(|revision| revision.number));
     }
     while service.previous.len() > Service::PREVIOUS_MAX {
         let oldest = service.previous.iter().position(|revision| !spared.contains(&revision.number));

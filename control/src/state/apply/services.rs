@@ -68,9 +68,11 @@ impl Transaction {
         // An endpoint-only change, such as moving a cluster IP between services, creates no new revision.
         let moves_address = *endpoint != old.endpoint && *spec == old.spec && rollback.is_none();
         // Nor does a later step of the same request, which a rollback has to undo as a whole.
+        let precedes_update =
+            old.pending.is_some() && old.rollout.index == self.index && spec.mode == old.spec.mode;
         let amends = self.state.writes_through()
             && old.has_manifest()
-            && self.revised.contains(&id)
+            && (self.revised.contains(&id) || precedes_update)
             && spec.task == old.spec.task;
         // Nor do the ports and routes that a new service takes over, without which it was never meant to run.
         let takes_over = old.awaits_takeover() && spec == old.desired_spec();
@@ -123,6 +125,8 @@ impl Transaction {
             self.wake_for_update(&mut service);
             // Cancel any rebalance, since the update reschedules all of the service's tasks anyway.
             service.rebalance = None;
+            // The ports and routes that it has yet to take over wait with the spec that is undone.
+            service.pending.take_if(|_| rollback.is_some() && old.awaits_takeover());
             if service.pending.is_none() {
                 service.rollout = self.new_rollout();
             }
