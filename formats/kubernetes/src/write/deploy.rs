@@ -2,18 +2,20 @@
 
 use super::affected::{Outdated, Translations};
 use super::blocked::keep_template;
-use super::through::Scope;
+use super::through::{ENDPOINT, Scope};
 use super::{Planner, SyncWrite, key_of, stored};
 use crate::json::Json;
 use crate::names::PLACEHOLDER_LABEL;
 use crate::operation::Effect;
+use crate::translate::network::is_placeholder;
 use crate::translate::{Content, TEMPLATE_HASH_LABEL, Workload};
 use rswarm_control::admission::{
     Authority, BatchStep, CronAction, DataPolicy, OwnedObjects, Rejection, Request, RequestOptions,
 };
+use rswarm_control::cluster_ip_holder;
 use rswarm_control::model::{
-    ContentKind, ContentSpec, CronJob, Declaration, DeclaredSet, Manifest, Service, ServiceSpec, local_name,
-    namespace_of, qualify,
+    ContentKind, ContentSpec, CronJob, Declaration, DeclaredSet, Manifest, NamedEndpoint, Service,
+    ServiceSpec, local_name, namespace_of, qualify,
 };
 use rswarm_control::reconcile::volumes::has_work;
 use std::collections::{BTreeMap, BTreeSet};
@@ -223,8 +225,10 @@ impl Planner<'_> {
             // A set's count neither overrides an autoscaler, nor applies while the service's update waits.
             let needs_scaling =
                 (current.autoscale.is_some() || current.pending.is_some()) && self.write.stack.is_empty();
+            // The manifest may already have the count of the update that waits.
+            let scales_now = current.pending.is_some() && matches!(self.effect, Some(Effect::Scale(_)));
             if let Some(replicas) =
-                requested.filter(|count| needs_scaling && Some(*count) != previous_replicas())
+                requested.filter(|count| needs_scaling && (scales_now || Some(*count) != previous_replicas()))
             {
                 last.push(self.step(Request::ScaleService { service: name.clone(), replicas }));
             }
@@ -243,6 +247,12 @@ impl Planner<'_> {
         if !native_networks.is_empty() {
             Arc::make_mut(&mut service.spec.task).networks = native_networks;
         }
+        // A placeholder goes at once, so its addresses cannot wait with the update for a commit's hooks.
+        if current.is_some() && self.write.updates_jobs() && self.replaces_placeholder(&service.spec) {
+            last.push(
+                self.step(Request::AdjustService { spec: service.spec.clone(), fields: ENDPOINT.into() }),
+            );
+        }
         let set = sets
             .entry((manifest.owner.clone(), manifest.is_restricted && self.caller.is_cluster_admin()))
             .or_default();
@@ -250,6 +260,15 @@ impl Planner<'_> {
         set.autoscale.extend(autoscale.map(|it| (name, it)));
         set.services.push(service);
         self.mark_deployed(&key);
+    }
+
+    fn replaces_placeholder(&self, spec: &ServiceSpec) -> bool {
+        let names = spec.endpoint.named.iter().map(NamedEndpoint::name);
+        let mut holders =
+            names.filter_map(|name| cluster_ip_holder(self.state, namespace_of(&spec.name), name));
+        // The frontend of a pool stays.
+        let goes = |holder: &ServiceSpec| is_placeholder(holder) && holder.endpoint.frontend().is_none();
+        !is_placeholder(spec) && holders.any(|holder| goes(&holder.spec))
     }
 
     /// Whether a synced CronJob that was suspended by hand stays so, because the write brings files that do not say otherwise.

@@ -5,7 +5,7 @@ use super::{Planner, SyncWrite, stored};
 use crate::json::{Json as _, object_mut};
 use crate::object::Object;
 use crate::translate::network::FORMER_SELECTOR;
-use rswarm_control::model::{local_name, namespace_of};
+use rswarm_control::model::{Release, local_name, namespace_of};
 use serde_json::Value;
 
 impl Planner<'_> {
@@ -21,20 +21,26 @@ impl Planner<'_> {
         let stack = &self.manifests.get(&service.key())?.owner;
         let is_deploying =
             || self.state.sync_of_manifests(stack).is_some_and(|(_, stack)| stack.deadline.is_some());
+        let selector = &service.0["spec"]["selector"];
+        let selector_in = |release: &Release| {
+            let mut released = release.manifests.iter().filter(|old| old.kind == "Service");
+            released
+                .find(|old| old.name == service.name())
+                .map(|old| stored::parse(old).0["spec"]["selector"].take())
+        };
+        let is_from_commit = || {
+            self.state.releases_of(stack).pop().and_then(|last| selector_in(last)).as_ref() == Some(selector)
+        };
         let is_in_transition = match &self.write.sync {
             Some(SyncWrite::Commit) if local_name(stack) == self.write.stack => true,
             Some(SyncWrite::Pruning(pruned)) if pruned == stack => false,
-            _ => self.write.stack_change.is_none() && is_deploying(),
+            _ => self.write.stack_change.is_none() && is_deploying() && is_from_commit(),
         };
         if !is_in_transition {
             return None;
         }
 
-        let served = self.state.served_release_before(stack, u64::MAX)?;
-        let former =
-            served.manifests.iter().find(|old| old.kind == "Service" && old.name == service.name())?;
-        let former = stored::parse(former).0["spec"]["selector"].clone();
-        let selector = &service.0["spec"]["selector"];
+        let former = selector_in(self.state.served_release_before(stack, u64::MAX)?)?;
         let has_entries = |selector: &Value| selector.entries().next().is_some();
         let is_changed = has_entries(&former) && has_entries(selector) && former != *selector;
         (is_changed && !self.has_serving_pod(service.namespace(), selector)).then_some(former)

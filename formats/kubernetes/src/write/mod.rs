@@ -125,6 +125,8 @@ pub struct Plan {
     /// The Secret and ConfigMap values that must be uploaded as payloads before planning again. Until then, `steps` is
     /// not valid.
     pub uploads: BTreeSet<Vec<u8>>,
+    /// The namespace in which an operator uploads them as an editor, because the write's effect needs stored values.
+    operated: Option<String>,
     /// The requests to commit as one batch.
     pub steps: Vec<BatchStep>,
     /// The outcome for each object; `None` for the deletion of an object that does not exist.
@@ -144,11 +146,13 @@ impl Plan {
     pub fn take_upload_batch(&mut self) -> Option<Request> {
         let mut steps = Vec::new();
         let mut size = 0;
+        let authority = self.operated.clone().map_or(Authority::Caller, Authority::EditorOf);
         while size < PAYLOAD_BATCH_BYTES
             && let Some(bytes) = self.uploads.pop_first()
         {
             size += bytes.len().max(1024);
-            steps.push(Request::AddPayload(RedactedBytes(bytes.into())).into());
+            let request = Request::AddPayload(RedactedBytes(bytes.into()));
+            steps.push(BatchStep { authority: authority.clone(), ..request.into() });
         }
         (!steps.is_empty()).then_some(Request::Batch(steps))
     }
@@ -357,6 +361,7 @@ pub fn plan(
     }
 
     if let Some(namespace) = operated {
+        planner.plan.operated = Some(namespace.into());
         let steps =
             planner.plan.steps[own_steps..].iter_mut().filter(|step| step.authority == Authority::Caller);
         steps.for_each(|step| step.authority = Authority::EditorOf(namespace.into()));

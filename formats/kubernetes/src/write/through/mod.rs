@@ -10,7 +10,7 @@ mod workload_settings;
 mod workloads;
 
 pub(super) use native_settings::Scope;
-pub(super) use workload_settings::Names;
+pub(super) use workload_settings::{ENDPOINT, Names};
 
 use super::blocked::translated_spec;
 use super::deploy::is_translated;

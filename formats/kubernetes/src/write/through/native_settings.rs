@@ -1,5 +1,6 @@
 //! Tracks the native settings that a manifest does not show, and keeps them through writes that do not concern them.
 
+use super::NativeChange;
 use super::workload_settings::{
     DERIVED, ENDPOINT, Names, WorkloadSettings, all_names, set_template_hash, unpin,
 };
@@ -46,14 +47,19 @@ impl Planner<'_> {
         let mut adjusted = previous
             .map(|previous| WorkloadSettings::translated(previous).differences(&translated, adjustable))
             .unwrap_or_default();
-        // A waiting update that the change has canceled may have had the endpoints of new Services.
+        // A waiting update that was canceled may have had the ports, routes and allow lists of other objects.
         let is_waiting = |state: &State| {
             state
                 .service_by_name(&workload.service.spec.name)
                 .is_some_and(|service| service.pending.is_some())
         };
-        if is_waiting(self.baseline) && !is_waiting(self.state) {
-            adjusted.extend(deployed.differences(&translated, ["endpoints"]));
+        let is_past = matches!(self.write.native_change, Some(NativeChange::Past))
+            && !is_migration
+            && deployed.cron.is_none();
+        if (is_past || is_waiting(self.baseline)) && !is_waiting(self.state) {
+            let declared =
+                ENDPOINT.into_iter().filter(|name| !known.contains(name) && !changed.contains(name));
+            adjusted.extend(deployed.differences(&translated, declared));
         }
 
         // A blocked workload has no complete translation, and `status` lists it anyway.

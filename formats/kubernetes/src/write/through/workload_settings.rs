@@ -12,7 +12,7 @@ use std::sync::Arc;
 pub(in crate::write) type Names = BTreeSet<&'static str>;
 
 /// The settings that other objects declare for a workload.
-pub(super) const ENDPOINT: [&str; 5] = ["ports", "allow", "client-affinity", "endpoints", "http"];
+pub(in crate::write) const ENDPOINT: [&str; 5] = ["ports", "allow", "client-affinity", "endpoints", "http"];
 
 /// The settings outside the endpoint that depend on others, such as on the number of replicas.
 pub(super) const DERIVED: [&str; 3] = ["update", "rollback", "max-disrupted"];

@@ -31,6 +31,13 @@ impl Reflector<'_> {
         };
 
         let mut changed = old.differences(&new, all_names());
+        // The endpoint of a waiting update stems from other objects, so canceling that update does not change it.
+        if let Some(waiting) = self.before.service_by_name(&name).filter(|service| service.pending.is_some())
+        {
+            let running = WorkloadSettings { spec: waiting.spec.as_submitted().into_owned(), ..old.clone() };
+            let edited = running.differences(&new, ENDPOINT);
+            changed.retain(|name| !ENDPOINT.contains(name) || edited.contains(name));
+        }
         let is_rollback = is_past || old.template_hash() != new.template_hash();
         if is_rollback {
             let has_endpoint = is_past && !stored.is_reconciled;
