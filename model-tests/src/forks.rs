@@ -44,7 +44,15 @@ pub fn check_whole_stack(oracle: &mut Oracle, cluster: &Simulated, step: &Step, 
     // A one-off container has its own share of the quota, which pruning does not free.
     let is_crowded_out =
         reply.text.contains("quota") && oracle.services().any(|(_, spec)| spec.image == Image::ONE_OFF);
-    if !replaces_all || is_crowded_out || reply.exit != Exit::Rejected || is_documented {
+    // Without the stack, a waiting update of another one may free a port. One that was published by hand stays.
+    let is_blocked_by_other = oracle.services().any(|(name, spec)| {
+        let is_kept =
+            oracle.is_handmade(name) && step.requested_images().iter().any(|(declared, _)| declared == name);
+        (is_kept || spec.stack.as_ref() != Some(&step.target))
+            && reply.text.ends_with(&format!("by service {name}"))
+    });
+    if !replaces_all || is_crowded_out || is_blocked_by_other || reply.exit != Exit::Rejected || is_documented
+    {
         return;
     }
     let is_accepted = |removes_stack: bool| {

@@ -55,6 +55,7 @@ impl Oracle {
         let record = self.record(service);
         record.has_old_replica_set &=
             new.image.fails_at_once() && new.replicas != Some(0) && new.volume.is_none();
+        record.is_restarting |= new.is_stopped;
         record.was_stopped |= new.replicas == Some(0) && !new.is_autoscaled;
         // A change of mode recreates the service.
         let is_update = old.is_some_and(|old| old.replicas.is_some() == new.replicas.is_some());
@@ -83,7 +84,8 @@ impl Oracle {
                         || spec.has_canary && web.stable != Some(spec.image)
                 })
             });
-        let may_start = self.has_data(spec) && !awaits_dependency;
+        let awaits_update = spec.pending.is_some() && self.ledger.services[service].is_restarting;
+        let may_start = self.has_data(spec) && !awaits_dependency && !awaits_update;
         // A service that has never started keeps waiting, whatever image it is given.
         let record = &self.ledger.services[service];
         let awaits_migration = record
@@ -95,6 +97,11 @@ impl Oracle {
                 let has_failed = self.ledger.services.get(&migration.0).is_some_and(|run| run.has_failed_run);
                 !self.ever_completed.contains(migration) || has_failed && !record.has_answered
             });
+        let migrate = self.ledger.services.get(&format!("{}_{}", object_of(service), Key::Migrate.word()));
+        let is_declared_with_migration =
+            record.declaration.as_ref().is_some_and(|step| step.has(Key::Migrate));
+        let awaits_migration = awaits_migration
+            || is_new && is_declared_with_migration && migrate.is_some_and(|migrate| migrate.has_failed_run);
         let record = self.record(service);
         // Kubernetes keeps the old ReplicaSet of a rollout that does not progress.
         let keeps_old = spec.volume.is_none() && spec.replicas.is_some() && record.has_old_replica_set;
@@ -115,7 +122,9 @@ impl Oracle {
             file.image(Key::Web).is_some_and(|image| image.fails_at_once() && web.image() == Some(image));
         // A port or a volume that the commit needs is given up at once (git.md).
         let is_early = is_failing && !web.answers.is_empty() && old.ports.is_empty() && old.volume.is_none();
-        let holds = if is_declared { !self.record(service).is_handmade } else { !is_early };
+        let is_pruned_by_hand = self.meetings.words_of(service).contains(Key::Prune.word());
+        let holds =
+            if is_declared { !self.record(service).is_handmade || is_pruned_by_hand } else { !is_early };
         let declared = self.repository.values().flat_map(Step::requested_images).map(|(name, _)| name);
         let holds = holds || self.may_free_quota(file.namespace(), &Vec::from_iter(declared));
         let note = if is_declared { ", although git declares it" } else { "" };
@@ -253,6 +262,7 @@ impl Oracle {
         let now = self.now;
         let record = self.record(service);
         record.has_answered |= !images.is_empty();
+        record.is_restarting &= images.len() <= record.answers.len();
         let before = std::mem::replace(&mut record.answers, images);
         if before.is_empty() {
             return;

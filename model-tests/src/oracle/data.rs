@@ -80,7 +80,10 @@ impl Oracle {
 
     pub(super) fn check_volume_switches(&mut self, step: &Step, reply: &Reply) {
         for volume in std::mem::take(&mut self.command.left_volumes) {
-            let holds = reply.text.contains(&volume);
+            // `status` has said that applying a workload's manifest resets the mounts that a rollback has restored.
+            let is_announced = step.uses_kubectl()
+                && self.previous.problems.iter().any(|problem| problem.contains("(mounts"));
+            let holds = reply.text.contains(&volume) || is_announced;
             self.check(Law::AnnouncesSwitch, &volume, Cause::Command(step.verb), holds, || {
                 format!("{volume} is left behind without a warning")
             });

@@ -20,7 +20,7 @@ impl Oracle {
             let record = self.record(&service);
             let declared = record.declaration.as_ref().and_then(Step::own_secret);
             if step.own_secret().zip(declared).is_some_and(|(new, old)| new != old) {
-                record.may_rerun = record.image();
+                record.may_rerun = record.image().into_iter().collect();
             }
             return;
         };
@@ -31,7 +31,9 @@ impl Oracle {
         let is_same = record.declaration.as_ref().map(definition) == Some(definition(step));
         let has_secret = record.spec.as_ref().is_some_and(|spec| spec.has_secret);
         if !is_same || step.has(Key::OnlyMigrate) || has_secret != step.has(Key::Secret) {
-            record.may_rerun = Some(image);
+            // A commit may wait for its sync, and then replaces no earlier request.
+            record.may_rerun.retain(|_| step.verb == Verb::Push);
+            record.may_rerun.insert(image);
         }
     }
 
@@ -52,7 +54,7 @@ impl Oracle {
             let record = self.record(service);
             record.restored_as_completed = None;
             record.last_run = Some(*image);
-            let is_requested = record.may_rerun.take_if(|requested| requested == image).is_some();
+            let is_requested = record.may_rerun.remove(image);
             let cause = record.unstarted_rollback.take().unwrap_or(record.cause);
             self.check(Law::RunsOnce, service, cause, !has_completed || is_requested, || {
                 format!("{service} runs {image} again")

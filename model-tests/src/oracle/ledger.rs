@@ -48,8 +48,8 @@ pub(super) struct Record {
     pub queued: Option<Image>,
     /// The one-shot program that had completed before a restore or a rollback brought its service back.
     pub restored_as_completed: Option<Image>,
-    /// The one-shot image that someone has asked to run, even if it has completed.
-    pub may_rerun: Option<Image>,
+    /// The one-shot images that someone has asked to run, even if they have completed.
+    pub may_rerun: BTreeSet<Image>,
     /// The one-shot image that has started last.
     pub last_run: Option<Image>,
     /// The rollback that has restored its one-shot image, until that starts.
@@ -58,6 +58,8 @@ pub(super) struct Record {
     pub is_disputed: bool,
     pub answers: Vec<Image>,
     pub has_answered: bool,
+    /// Whether it has not answered since `compose stop` stopped it.
+    pub is_restarting: bool,
     /// Until when a changed ConfigMap may start a rollout.
     pub deferred_until: Duration,
     /// Since when nothing answers.
@@ -86,6 +88,8 @@ pub(super) struct Record {
     pub rejected_secret: Option<u32>,
     /// The image from before a canary that nobody has decided on.
     pub stable: Option<Image>,
+    /// The image from before its latest canary, whatever was declared since.
+    pub before_canary: Option<Image>,
     /// Whether a command about the service alone has created it.
     pub is_handmade: bool,
     /// Whether kubectl has rolled out a working version, and only broken ones have followed.
@@ -100,6 +104,8 @@ pub(super) struct VersionRecord {
     pub is_withdrawn: bool,
     /// Whether the image is also that of an earlier version, which has served and was not withdrawn.
     pub is_repeated: bool,
+    /// Whether the image was deployed more than once.
+    pub is_redeployed: bool,
     /// Whether it was still a canary when another version replaced it.
     pub is_aborted_canary: bool,
     /// The secret's value that was introduced together with it.

@@ -117,6 +117,11 @@ impl Oracle {
         self.ledger.services.iter().filter_map(|(name, record)| Some((name, record.spec.as_ref()?)))
     }
 
+    /// Whether a command about the service alone has created it.
+    pub fn is_handmade(&self, service: &str) -> bool {
+        self.ledger.services.get(service).is_some_and(|record| record.is_handmade)
+    }
+
     /// Takes the reply to a step's request, and the events that came with it.
     pub fn on_request(&mut self, step: &Step, reply: &Reply, events: Vec<(Duration, Event)>) {
         self.steps += 1;

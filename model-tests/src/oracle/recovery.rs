@@ -61,8 +61,8 @@ impl Oracle {
         for name in names {
             let now = self.now;
             let spec = shown.remove(&name).flatten();
-            if spec.as_ref().is_some_and(|spec| !spec.runs_at_most_once) {
-                // As the backup has it, the job may catch up (cron.md).
+            if spec.as_ref().is_none_or(|spec| !spec.runs_at_most_once) {
+                // As the backup has it, the job may catch up (cron.md). If it has none, nothing knows of the runs.
                 self.unique_runs.retain(|run| !run.starts_with(&format!("{name}-")));
             }
             let record = self.record(&name);

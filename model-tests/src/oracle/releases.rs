@@ -1,13 +1,15 @@
 //! Releases: a rollback returns to what last served, and what was rolled back returns only on request.
 
 use super::Oracle;
-use super::ledger::Served;
+use super::ledger::{Record, Served};
+use crate::files::FRONT;
 use crate::history::{Key, SECRET, Step};
 use crate::image::{Behavior, Image};
 use crate::law::{Cause, Law};
 use crate::meetings::object_of;
 use crate::observation::{Container, Snapshot, Spec, differences};
 use crate::verb::{Effect, Target, Verb};
+use rswarm_control::model::qualify;
 
 /// The word for a service that has got its secret back before the update that dropped it had succeeded.
 const REGAINED_SECRET: &str = "regained-secret";
@@ -141,7 +143,13 @@ impl Oracle {
             }
             return self.record_deployment(service, image);
         };
-        if let Some(step) = request.filter(|_| old.ports != new.ports) {
+        // The node port of a Service that selected no pods is already in use, and cannot wait.
+        let takes_front = |step: &Step| {
+            let front = self.previous.fronts.get(&qualify(step.namespace(), FRONT));
+            step.has(Key::Route)
+                && front.is_some_and(|front| !front.workloads.iter().any(|name| name == service))
+        };
+        if let Some(step) = request.filter(|step| old.ports != new.ports && !takes_front(step)) {
             self.check_ports(step, service);
         }
         self.check_canary(service, old, new);
@@ -215,6 +223,7 @@ impl Oracle {
             version.served = version.served.max(Served::Perhaps);
         }
         version.is_repeated |= version.served > Served::No && !version.is_withdrawn;
+        version.is_redeployed = version.order != 0;
         version.order = order;
         version.is_withdrawn = false;
         version.is_from_stack = is_from_stack;
@@ -268,14 +277,16 @@ impl Oracle {
         if !has_substitute
             && matches!(
                 self.record(service).cause,
-                Cause::Command(Verb::ServiceRollback | Verb::DockerRollback)
+                Cause::Command(Verb::ServiceRollback | Verb::DockerRollback | Verb::KubectlUndo)
             )
         {
-            let siblings = self
-                .ledger
-                .services
-                .iter_mut()
-                .filter(|(name, _)| *name != service && object_of(name) == object_of(service));
+            let stack_of = |record: &Record| record.spec.as_ref().and_then(|spec| spec.stack.clone());
+            let stack = stack_of(&self.ledger.services[service]);
+            let siblings = self.ledger.services.iter_mut().filter(|(name, sibling)| {
+                let is_in_stack =
+                    object_of(name) == object_of(service) || stack.is_some() && stack_of(sibling) == stack;
+                *name != service && is_in_stack
+            });
             let versions = siblings.flat_map(|(_, sibling)| sibling.versions.values_mut());
             versions
                 .filter(|version| version.order > order)
@@ -294,7 +305,8 @@ impl Oracle {
             matches!(record.cause, Cause::Command(Verb::ServiceRollback | Verb::DockerRollback));
         let is_toggle = is_of_service && target.served > Served::No;
 
-        let has_kept_serving = old.has_canary && target.served > Served::No && record.answers.contains(&to);
+        let is_stable = target.served > Served::No || record.before_canary == Some(to);
+        let has_kept_serving = old.has_canary && is_stable && record.answers.contains(&to);
         let candidates = record.versions.iter().filter(|(image, version)| {
             let is_in_history = is_of_service || version.is_from_stack;
             **image != from && version.served == Served::Yes && !version.is_withdrawn && is_in_history
@@ -310,14 +322,21 @@ impl Oracle {
         self.check_service(Law::StaysWithdrawn, service, !follows_rollback, || {
             format!("has returned to {to}")
         });
-        let is_automatic = self.record(service).cause == Cause::AutomaticRollback;
+        // A sync that reverts a working change by hand has found no failure.
+        let is_drift = !source.is_from_stack && from.is_good();
+        let is_automatic = self.record(service).cause == Cause::AutomaticRollback && !is_drift;
         self.record(service).rolled_back_from = is_automatic.then_some(from);
 
         if !to.is_server() || is_undo {
             return;
         }
         let kind = if target.is_aborted_canary { "the aborted canary" } else { "the version" };
-        let may_return = !target.is_withdrawn || target.is_repeated || is_toggle || has_kept_serving;
+        // A rollback hands back a service that its stack has adopted, with the spec that it had then.
+        let is_handed_back = self.record(service).is_handmade
+            && self.record(service).spec.as_ref().is_some_and(|spec| spec.stack.is_none())
+            && old.stack.is_some();
+        let may_return =
+            !target.is_withdrawn || target.is_repeated || is_toggle || has_kept_serving || is_handed_back;
         self.check_service(Law::StaysWithdrawn, service, may_return, || {
             format!("has returned to {kind} {to}")
         });
@@ -342,6 +361,7 @@ impl Oracle {
         let was_undecided = record.stable.is_some_and(|stable| stable != old.image);
         if new.has_canary != old.has_canary {
             record.stable = new.has_canary.then_some(old.image);
+            record.before_canary = record.stable.or(record.before_canary);
         }
         record.version(old.image).is_aborted_canary = old.has_canary && new.image != old.image;
         let has_errors = old.image.version.behavior == Behavior::Errors && old.has_route;
@@ -349,7 +369,10 @@ impl Oracle {
             // A promotion keeps the canary's tasks. A rollback can reach the same image in another revision.
             let is_rollback = new.template != old.template
                 || matches!(record.cause, Cause::Command(Verb::StackRollback | Verb::SyncRollback));
-            let holds = new.image != old.image;
+            // If no version has served, an earlier one with the same image is no worse than another.
+            let has_no_better = record.version(old.image).is_redeployed
+                && record.versions.values().all(|version| version.served == Served::No);
+            let holds = new.image != old.image || is_rollback && has_no_better;
             if is_rollback && !holds {
                 self.check_service(Law::LastServed, service, holds, || {
                     format!("has returned to the image of its failing canary, {}", old.image)
@@ -394,7 +417,14 @@ impl Oracle {
         for (secret, value) in &snapshot.secrets {
             let service = secret.replace(SECRET, Key::Web.word());
             let Some(record) = self.ledger.services.get(&service) else { continue };
-            if record.rejected_secret.is_some() && record.spec.as_ref().is_some_and(|spec| spec.has_secret) {
+            // A service that was created by hand may mount the external secret instead.
+            let is_own = |container: &Container| {
+                container.secret.is_some_and(|value| self.own_secrets.contains(&value))
+            };
+            let mut containers = snapshot.containers.iter().filter(|container| container.service == service);
+            let mounts_it = record.spec.as_ref().is_some_and(|spec| spec.has_secret)
+                && (!record.is_handmade || containers.any(is_own));
+            if record.rejected_secret.is_some() && mounts_it {
                 let holds = record.rejected_secret != Some(*value);
                 self.check_state(Law::StaysWithdrawn, secret, step, holds, || {
                     format!("keeps the value {value} of a failed canary")

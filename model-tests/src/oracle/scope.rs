@@ -71,10 +71,14 @@ impl Oracle {
             step.verb,
             Verb::ServiceUpdate | Verb::DockerUpdate | Verb::ServiceRestart | Verb::ServiceScale
         ) {
-            let holds = old.ports == new.ports
+            // The Services and Ingresses of a commit are stored at once, and take effect when its update stops waiting.
+            let has_new_objects = old.pending.is_some()
+                && new.pending.is_none()
+                && self.previous.workloads.contains_key(&step.target);
+            let keeps_endpoint = old.ports == new.ports && old.has_route == new.has_route;
+            let holds = (keeps_endpoint || has_new_objects)
                 && old.networks == new.networks
                 && old.volume == new.volume
-                && old.has_route == new.has_route
                 && old.is_privileged == new.is_privileged;
             self.check_service(Law::KeepsSettings, &step.target, holds, || {
                 format!("has {new:?} instead of {old:?}")
@@ -86,7 +90,16 @@ impl Oracle {
         let cause = Cause::Command(step.verb);
         let has_key =
             |snapshot: &Snapshot| Some(snapshot.configs.get(&step.target)?.get(EXTRA_KEY).is_some());
+        // While kubectl waits, a sync may deploy or roll back a commit, which replaces the ConfigMap too.
+        let is_restored = !self.synced_stacks.is_empty()
+            && snapshot.at > self.previous.at
+            && self
+                .ledger
+                .services
+                .get(&step.target)
+                .is_some_and(|record| matches!(record.cause, Cause::Sync | Cause::AutomaticRollback));
         if step.uses_kubectl()
+            && !is_restored
             && has_key(&self.previous) == Some(true)
             && let Some(holds) = has_key(snapshot)
         {

@@ -4,6 +4,7 @@ use super::Simulated;
 use crate::image::Behavior;
 use crate::observation::Event;
 use rswarm_control::admission::{BackupAction, Request};
+use rswarm_control::dispatch::endpoints::pooled_version;
 use rswarm_control::model::{BackupResult, Service, StoredSnapshot};
 use rswarm_control::reconcile::autoscale::Autoscaler;
 use rswarm_control::reconcile::backups::{check_backup_is_off_node, destination_node};
@@ -45,7 +46,7 @@ impl Simulated {
         self.world.jump(due.into_iter().flatten().fold(limit, Timestamp::min));
         self.observe();
 
-        let index = self.world.state.applied_index();
+        let mut index = self.world.state.applied_index();
         self.run_follow_ups();
         if needs_load && self.leader.next_report <= self.world.now {
             self.evaluate_load();
@@ -56,9 +57,11 @@ impl Simulated {
         self.run_backups();
         self.observe();
         self.run_sync();
-        if self.world.state.applied_index() != index {
+        while self.world.state.applied_index() != index {
             self.world.settle();
             self.observe();
+            index = self.world.state.applied_index();
+            self.run_follow_ups();
         }
     }
 
@@ -85,9 +88,20 @@ impl Simulated {
         self.leader.next_report = now.after(REPORT_INTERVAL);
 
         let routed = || state.services().filter(|service| !service.spec.endpoint.http.is_empty());
+        let mut canaries: Vec<_> = routed().map(|service| self.canary_traffic(service)).collect();
+        for backend in state.services().filter(|service| service.active_canary().is_some()) {
+            for frontend in routed().filter(|frontend| canary::is_backend_of(backend, frontend)) {
+                let spec_version = pooled_version(backend.id, backend.spec_version);
+                canaries.push(CanaryTraffic {
+                    service: frontend.id,
+                    spec_version,
+                    ..self.canary_traffic(backend)
+                });
+            }
+        }
         let report = LoadReport {
             requests: routed().map(|service| self.request_load(service)).collect(),
-            canaries: routed().map(|service| self.canary_traffic(service)).collect(),
+            canaries,
             ..LoadReport::default()
         };
         let mut reports = LoadReports::default();
