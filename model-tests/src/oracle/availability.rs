@@ -82,6 +82,11 @@ impl Oracle {
                     web.answers.is_empty()
                         || !spec.image.is_good()
                         || spec.has_canary && web.stable != Some(spec.image)
+                        || is_new
+                            && matches!(
+                                web.cause,
+                                Cause::Command(Verb::ServiceRollback | Verb::DockerRollback)
+                            )
                 })
             });
         let awaits_update = spec.pending.is_some() && self.ledger.services[service].is_restarting;

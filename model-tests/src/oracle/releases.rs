@@ -27,8 +27,10 @@ impl Oracle {
                 step.commit(&mut self.repository);
                 for file in differences(&old, &self.repository).into_iter().filter_map(|(_, file)| file) {
                     self.record_declaration(&file);
-                    let is_failing = self.services().any(|(_, spec)| {
-                        spec.stack.as_ref() == Some(&file.target) && spec.image.fails_at_once()
+                    let is_failing = self.services().any(|(name, spec)| {
+                        let has_returned = self.ledger.services[name].cause == Cause::AutomaticRollback;
+                        spec.stack.as_ref() == Some(&file.target)
+                            && (spec.image.fails_at_once() || has_returned)
                     });
                     for (service, image) in file.requested_images() {
                         let is_rolling_back = is_failing && self.record(&service).image() == Some(image);
@@ -372,7 +374,8 @@ impl Oracle {
             // If no version has served, an earlier one with the same image is no worse than another.
             let has_no_better = record.version(old.image).is_redeployed
                 && record.versions.values().all(|version| version.served == Served::No);
-            let holds = new.image != old.image || is_rollback && has_no_better;
+            let has_served_before = record.version(old.image).is_repeated;
+            let holds = new.image != old.image || is_rollback && (has_no_better || has_served_before);
             if is_rollback && !holds {
                 self.check_service(Law::LastServed, service, holds, || {
                     format!("has returned to the image of its failing canary, {}", old.image)
