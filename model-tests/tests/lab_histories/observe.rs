@@ -67,8 +67,9 @@ impl Lab {
 
     fn scan(&mut self, is_last: bool) {
         let events = self.observer.containers.scan(&self.name);
-        // A change of a spec is recorded before what it has done to containers.
-        if is_last || !events.is_empty() {
+        let answers = self.observer.containers.listeners();
+        // A change of a spec is recorded before what it has done to containers, which stop listening before they end.
+        if is_last || !events.is_empty() || answers != self.observer.answers {
             let specs = self.inspect_services();
             for (service, spec) in differences(&self.observer.specs, &specs) {
                 self.observer.push(Event::Changed { service, spec });
@@ -81,7 +82,6 @@ impl Lab {
             }
             self.observer.push(event);
         }
-        let answers = self.observer.containers.listeners();
         for (service, images) in differences(&self.observer.answers, &answers) {
             self.observer.push(Event::Answers { service, images: images.unwrap_or_default() });
         }
