@@ -27,6 +27,8 @@ use crate::sys::{self, Child, ForkResult, Result, StartFailure, c_path, c_string
 
 /// How long a runtime may take for one command.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(25);
+/// How long to wait for a started container to execute its command. Some runtimes interpret it instead.
+const EXEC_TIMEOUT: Duration = Duration::from_secs(5);
 /// The runtime's log file and PID file, in [`RUNTIME_DIR`].
 const LOG_FILE: &str = "log.json";
 const PID_FILE: &str = "pid";
@@ -51,7 +53,7 @@ impl<'a> OciRuntime<'a> {
         Some(Self { bundle, path, state_dir: run_directory.join(RUNTIME_DIR) })
     }
 
-    /// Starts the container, and returns when its command is about to be executed.
+    /// Starts the container, and returns when its command has been executed.
     pub fn start(&self, stdio: [RawFd; 3]) -> Result<StartedContainer> {
         let started = self.create_and_start(stdio);
         if started.is_err() {
@@ -98,6 +100,7 @@ impl<'a> OciRuntime<'a> {
             }
             let guard = KillGuard::spawn(&child, cgroup)?;
             self.run(&["start", &self.bundle.launch_options.id])?;
+            wait_for_command(&child);
             Ok((terminal, guard))
         };
         match start_container() {
@@ -306,6 +309,28 @@ fn exec_runtime(program: &CString, args: &[CString], stdio: [RawFd; 3]) -> Resul
         libc::execve(program.as_ptr(), argv.as_ptr(), env.as_ptr());
     }
     Err(StartFailure::from_errno(format_args!("run the runtime {}", program.to_string_lossy())))
+}
+
+/// Waits until the container's process has executed its command, or has exited. A runtime's `start` may return
+/// earlier, and a signal would then reach the runtime's own code, which dies of it.
+fn wait_for_command(child: &Child) {
+    let deadline = Instant::now() + EXEC_TIMEOUT;
+    let mut entry = libc::pollfd { fd: child.pidfd.as_raw_fd(), events: libc::POLLIN, revents: 0 };
+    while is_before_exec(child.pid) && Instant::now() < deadline {
+        // SAFETY: `entry` is a single `pollfd` that outlives the call.
+        let has_exited = unsafe { libc::poll(&raw mut entry, 1, 1) } > 0;
+        if has_exited {
+            return;
+        }
+    }
+}
+
+/// Whether a process has not called `execve` since it was forked, according to the `flags` field of proc_pid_stat(5).
+fn is_before_exec(pid: i32) -> bool {
+    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
+    let flags = stat.rsplit_once(") ").and_then(|(_, fields)| fields.split(' ').nth(6));
+    let flags = flags.and_then(|flags| flags.parse::<i64>().ok());
+    flags.is_some_and(|flags| flags & i64::from(libc::PF_FORKNOEXEC) != 0)
 }
 
 /// Waits for a child to exit. Returns `None` if it is still running at `deadline`.

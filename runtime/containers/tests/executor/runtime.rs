@@ -3,10 +3,12 @@
 
 use super::bench::{self, Bench, Claim, claims};
 use super::{adoption, exec, exits, limits, streams};
+use nix::libc;
 use rswarm_containers::executor::{Config, ContainerRequest, Error, Executor, Hook, Mount};
 use rswarm_control::model::{Device, Seccomp, Ulimit, Userns};
 use std::collections::BTreeSet;
 use std::fs;
+use std::os::fd::AsRawFd;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -17,6 +19,7 @@ pub const CLAIMS: &[Claim] = claims![
     claims_about_containers_hold_for_runc_too,
     options_that_another_runtime_lacks_are_rejected,
     hooks_are_run_by_another_runtime_only,
+    a_signal_after_the_start_reaches_the_command_and_not_runc,
     an_unusable_runtime_is_rejected_at_once,
 ];
 
@@ -316,6 +319,32 @@ fn hooks_are_run_by_another_runtime_only(bench: &mut Bench) {
         assert_eq!(bench.run(request).0, 0);
         assert_eq!(fs::read_to_string(mark).unwrap(), "createRuntime\npoststop\n");
     }
+}
+
+fn a_signal_after_the_start_reaches_the_command_and_not_runc(bench: &mut Bench) {
+    if !by_runc(bench) {
+        return;
+    }
+    let request = bench.request(&["hang"]);
+    let delay = delay_next_open(&bench.image().join("bin/inside"), Duration::from_millis(300));
+    let id = bench.start(request).unwrap();
+    let exit = bench.wait(bench.executor.stop(&id, Duration::from_millis(200))).unwrap().unwrap();
+    delay.join().unwrap();
+    assert_eq!((exit.code, exit.signal), (137, Some(9)), "the command ignores SIGTERM, unlike runc");
+}
+
+/// Makes the next `open` or `execve` of a file take this long, as on a busy machine, by holding a lease on it.
+fn delay_next_open(path: &Path, delay: Duration) -> std::thread::JoinHandle<()> {
+    let file = fs::File::open(path).unwrap();
+    // SAFETY: these commands take and return integers, and the descriptor is open.
+    let control = move |command: i32, value: i32| unsafe { libc::fcntl(file.as_raw_fd(), command, value) };
+    assert_eq!(control(libc::F_SETLEASE, libc::F_WRLCK), 0);
+    // Without an owner, nobody gets `SIGIO` when the lease is broken.
+    assert_eq!(control(libc::F_SETOWN, 0), 0);
+    std::thread::spawn(move || {
+        bench::until("the file is being opened", || control(libc::F_GETLEASE, 0) != libc::F_WRLCK);
+        std::thread::sleep(delay);
+    })
 }
 
 fn an_unusable_runtime_is_rejected_at_once(bench: &mut Bench) {
