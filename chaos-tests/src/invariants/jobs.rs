@@ -19,9 +19,13 @@ pub(super) fn check_job_converged(
     let is_active = |task: &Task| task.is_live() && task.is_wanted() && !is_lost(state, task);
     let mut idle =
         slots.values().filter(|tasks| !has_completed(tasks) && !tasks.iter().any(|task| is_active(task)));
+    let active_task = slots.values().flatten().find(|task| is_active(task));
     if service.expired_at.is_some() {
-        let runs = slots.values().flatten().find(|task| is_active(task));
-        return runs.map_or(Ok(()), |task| fail(format!("{} outlives its job's deadline", task.name())));
+        return active_task
+            .map_or(Ok(()), |task| fail(format!("{} outlives its job's deadline", task.name())));
+    }
+    if service.skips_run {
+        return active_task.map_or(Ok(()), |task| fail(format!("a rollback has rerun {}", task.name())));
     }
     let complete = match service.spec.mode {
         Mode::ReplicatedJob { completions, .. } => slots.len() == completions as usize,
@@ -31,8 +35,7 @@ pub(super) fn check_job_converged(
     if has_deadline && !slots.values().all(has_completed) {
         return fail(format!("{name} is not over yet, and its deadline is still to come"));
     }
-    let active = slots.values().any(|tasks| tasks.iter().any(|task| is_active(task)));
-    if !complete && !active && !has_deadline {
+    if !complete && active_task.is_none() && !has_deadline {
         return fail(format!("{name} has {} slots, and no task is active", slots.len()));
     }
     let policy = &service.spec.task.restart;

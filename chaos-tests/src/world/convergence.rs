@@ -79,7 +79,10 @@ impl World {
         }
         // A task that waits for a node may have a restart delay as well.
         let delayed = self.log.committed_state.tasks().find(|task| {
-            task.is_live() && task.desired == Desired::Ready && !failing_services.contains(&task.service)
+            task.is_live()
+                && task.desired == Desired::Ready
+                && !failing_services.contains(&task.service)
+                && !waits_beside_predecessor(&self.log.committed_state, task)
         });
         if let Some(task) = delayed {
             return Some((
@@ -239,6 +242,12 @@ fn has_deadline(service: &Service) -> bool {
 fn task_awaiting_fence(state: &State) -> Option<&Arc<Task>> {
     let left = state.nodes().filter(|node| node.status == NodeStatus::Left);
     left.flat_map(|node| state.tasks_on(node.id)).find(|task| task.is_live())
+}
+
+/// Whether a task has no node and says why, while the task that it is to replace keeps running.
+fn waits_beside_predecessor(state: &State, task: &Task) -> bool {
+    let runs = |other: &Arc<Task>| other.is_wanted() && other.observed == Observed::Running;
+    task.node.is_none() && !task.note.is_empty() && state.tasks_in_slot(task.service, task.slot).any(runs)
 }
 
 fn has_waiting_task(state: &State, service: &Service) -> bool {

@@ -342,14 +342,15 @@ impl World {
         self.clean_up_locked_out_machines();
     }
 
-    /// Runs `rswarm leave --force` on machines that missed a root rotation after their removal, or after a `leave` that
-    /// got no response. A rotation does not wait for those, and no manager can notify them.
+    /// Runs `rswarm leave --force` on machines that no manager can tell of their removal, or of a `leave` that got no
+    /// response: they have missed a root rotation, which does not wait for them, or know none of today's managers.
     fn clean_up_locked_out_machines(&mut self) {
         for m in 0..self.machines.len() {
             let machine = &self.machines[m];
             let is_active = machine.power == Power::On && !machine.leaving && !machine.agent.finished;
+            let leader = self.log.leader.unwrap_or(m);
             let is_locked_out =
-                is_active && !self.handshake(m, self.log.leader.unwrap_or(m), ConnectionKind::Session);
+                is_active && (self.is_stranded(m) || !self.handshake(m, leader, ConnectionKind::Session));
             if is_locked_out && machine.node.is_some_and(|node| self.has_departed(node)) {
                 self.note(|| format!("m{m} is cleaned up manually"));
                 self.machines[m].leaving = true;
@@ -365,16 +366,20 @@ impl World {
         self.log.committed_state.node(id).is_none() || changes.any(is_leave)
     }
 
-    /// Runs `rswarm rejoin` on machines whose known managers have all left the cluster.
+    /// Whether a machine has no session, and the managers that it knows have all left the cluster.
+    fn is_stranded(&self, m: MachineIndex) -> bool {
+        let agent = &self.machines[m].agent;
+        !agent.has_session() && !self.log.voters.values().any(|voter| agent.known_managers.contains(voter))
+    }
+
+    /// Runs `rswarm rejoin` on the members that are stranded.
     fn rejoin_stranded_nodes(&mut self) {
         let Some(leader) = self.log.leader else { return };
-        let managers: Vec<MachineIndex> = self.log.voters.values().copied().collect();
         for m in 0..self.machines.len() {
             let machine = &self.machines[m];
             let agent = &machine.agent;
             let is_member = machine.node.is_some_and(|node| self.log.committed_state.node(node).is_some());
-            let is_lost = !agent.has_session()
-                && !agent.known_managers.iter().any(|manager| managers.contains(manager));
+            let is_lost = self.is_stranded(m);
             if is_member && is_lost && machine.power == Power::On && !machine.leaving && !agent.finished {
                 self.note(|| format!("m{m} is rejoined manually"));
                 self.machines[m].agent.known_managers = vec![leader];
