@@ -154,10 +154,12 @@ impl<'a> Fallback<'a> {
                     .first()
                     .is_some_and(|task| volume_use::is_next_task_pinned(state, revision, task.slot))
         };
+        // An ended task from before the stable revision shares nothing with either task.
+        let is_relevant = |task: &&Arc<Task>| task.is_live() || task.spec_version >= self.stable.spec_version;
         !is_exclusive(self.service)
             && !is_exclusive(&self.stable)
             && !state.runs_at_most_once(self.service)
-            && !tasks.iter().any(|task| {
+            && !tasks.iter().filter(is_relevant).any(|task| {
                 task.spec.is_fenced()
                     || volume_use::is_pinned(state, task)
                     || data::has_write_conflict(state, task, &self.stable.spec.task)
