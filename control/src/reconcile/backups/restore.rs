@@ -7,8 +7,8 @@ pub use choice::{Catalog, LATEST};
 
 use crate::level;
 use crate::model::{
-    CopyLocation, Mount, Node, NodeStatus, Observed, Service, Volume, VolumeOrigin, VolumeScope, VolumeState,
-    is_volume_name,
+    CopyLocation, Mount, Node, NodeStatus, Observed, Service, Volume, VolumeKind, VolumeOrigin, VolumeScope,
+    VolumeState, is_volume_name,
 };
 use crate::reconcile::orchestrator::one_shot;
 use crate::reconcile::scheduler::placement_group::rejection_reason;
@@ -98,12 +98,18 @@ pub fn group_missing(state: &State, names: BTreeSet<String>) -> (Vec<Vec<String>
     (groups, usable)
 }
 
-/// The volumes and host paths whose data is gone or unreachable, each with the services that wait for it.
+/// The volumes and host paths whose data is gone or unreachable, each with the services that wait for it. A migration
+/// that has completed does not wait for the scratch data in its anonymous volumes.
 pub fn lost_volumes(state: &State) -> Vec<(Arc<Volume>, String)> {
     let index = VolumeIndex::new(state);
     let lost = state.cluster_volumes().filter(|volume| is_lost(state, &index, volume));
-    let waiting =
-        |volume: &Volume| list(index.services(&volume.name).into_iter().filter(|_| volume.notice.is_empty()));
+    let waiting = |volume: &Volume| {
+        let is_done =
+            |user: &Service| volume.kind == VolumeKind::Anonymous && one_shot::has_completed(state, user);
+        let users = index.users(&volume.name).map(|(unit, _)| &*unit.service);
+        let waiting = users.filter(|user| volume.notice.is_empty() && !is_done(user));
+        list(BTreeSet::from_iter(waiting.map(Service::workload_name)))
+    };
     lost.map(|volume| (volume.clone(), waiting(volume))).collect()
 }
 

@@ -12,6 +12,7 @@ use crate::schedule;
 use crate::state::{Change, State};
 use crate::time::WallTime;
 use std::cell::OnceCell;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// The number of concurrent backup runs on a node at which further scheduled runs wait.
@@ -49,8 +50,9 @@ pub(crate) fn reconcile(builder: &mut PlanBuilder) {
         record_removed_nodes(state, &mut policy);
         if policy.run.is_none() && policy.next.is_some_and(|next| next <= now) {
             let index = index.get_or_init(|| VolumeIndex::new(state));
-            let job = active_run(state, index, &policy, now);
-            match job.and_then(|_| run_wait_end(&policy)).filter(|end| *end > now) {
+            let should_wait = active_run(state, index, &policy, now).is_some()
+                || may_stop_server_of_job(state, index, &policy);
+            match run_wait_end(&policy).filter(|end| should_wait && *end > now) {
                 Some(end) => builder.wake_at_wall(end),
                 None => start_scheduled_run(state, index, &mut policy, now),
             }
@@ -138,7 +140,7 @@ fn active_run(state: &State, index: &VolumeIndex, policy: &BackupPolicy, now: Wa
     let user =
         index.users(&policy.volume).filter(|(_, used)| stops || used.is_writable).find_map(|(unit, _)| {
             let Some(job) = &unit.service.run_of else {
-                let is_running = one_shot::is_running(state, &unit.service);
+                let is_running = one_shot::is_at_work(state, &unit.service);
                 return is_running.then(|| format!("service {}", unit.service.spec.name));
             };
             let job = state.cron_job(job)?;
@@ -158,6 +160,18 @@ fn running_dependent(state: &State, index: &VolumeIndex, volume: &str) -> Option
         state.services().find(|service| is_dependent(service) && one_shot::is_running(state, service))?;
     let kind = if job.run_of.is_some() { "cron job" } else { "service" };
     Some(format!("{kind} {}", job.workload_name()))
+}
+
+/// Whether a backup would stop a service that a running job can reach. Kubernetes Jobs and one-off containers declare no
+/// dependencies, so a common network is the only sign that they may be using it.
+fn may_stop_server_of_job(state: &State, index: &VolumeIndex, policy: &BackupPolicy) -> bool {
+    if policy.spec.consistency != Consistency::Stop {
+        return false;
+    }
+    let users = index.users(&policy.volume);
+    let networks: BTreeSet<_> = users.flat_map(|(unit, _)| &unit.service.spec.task.networks).collect();
+    let is_neighbor = |job: &Service| job.spec.task.networks.iter().any(|network| networks.contains(network));
+    state.services().any(|job| is_neighbor(job) && one_shot::is_at_work(state, job))
 }
 
 /// Ends the run in progress, which also releases the tasks that it has stopped.

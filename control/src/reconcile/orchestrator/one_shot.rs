@@ -17,11 +17,20 @@ pub(crate) fn is_running(state: &State, service: &Service) -> bool {
     can_complete && has_unfinished_run(state, service) && is_one_shot(state, service)
 }
 
+/// Whether a one-shot service or a one-off container is in the middle of its run.
+pub(crate) fn is_at_work(state: &State, service: &Service) -> bool {
+    is_running(state, service) || service.spec.mode.is_job() && has_unfinished_run(state, service)
+}
+
 /// Whether new data in its secrets and configs would interrupt or repeat a service's run.
 pub(crate) fn keeps_its_data(state: &State, service: &Service) -> bool {
-    let has_completed =
-        || service.skips_run || attempts(state, service).any(|task| task.observed == Observed::Completed);
-    is_one_shot(state, service) && (has_unfinished_run(state, service) || has_completed())
+    is_one_shot(state, service) && has_unfinished_run(state, service) || has_completed(state, service)
+}
+
+/// Whether a task of a one-shot service has completed in its current version, or counts as such after a rollback.
+pub(crate) fn has_completed(state: &State, service: &Service) -> bool {
+    let has_run = || attempts(state, service).any(|task| task.observed == Observed::Completed);
+    is_one_shot(state, service) && (service.skips_run || has_run())
 }
 
 /// Whether a one-shot service has no attempts left, so that only a deployment or a restart runs it again.

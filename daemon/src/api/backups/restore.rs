@@ -94,7 +94,10 @@ impl RestoreJob {
             let description = volume.describe();
             let event = match waiting.is_empty() {
                 _ if names.contains(name) => continue,
-                true => What::Warning(format!("{description} is lost, and no backup of it was found")),
+                true => What::Warning(format!(
+                    "{description} is lost, and no backup of it was found; a task that needs it waits until you run \
+                     `rswarm volume reset {name}`"
+                )),
                 false => What::Error(format!(
                     "no backup was found, and {waiting} cannot start without it\nhelp: --from names another \
                      destination, and `rswarm volume reset {name}` starts empty"

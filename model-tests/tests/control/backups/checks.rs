@@ -211,3 +211,16 @@ fn a_new_volume_avoids_the_node_of_its_backups() {
         assert_eq!(world.state.volume("data").expect("a volume").home, Some(world.node_named(other)));
     }
 }
+
+#[test]
+fn a_scheduled_stop_waits_for_a_while_for_a_job_that_can_reach_the_service() {
+    let mut world = cluster();
+    service(&mut world, "report job");
+    set(&mut world, "data", |spec| spec.consistency = Consistency::Stop).unwrap();
+    let due = policy(&world).next.expect("a schedule");
+    world.run(due.since(world.wall_time()) + Duration::from_secs(20));
+    assert_eq!(run_id(&world), None);
+
+    world.run(Duration::from_secs(12));
+    assert!(run_id(&world).is_some(), "half of the interval is over");
+}

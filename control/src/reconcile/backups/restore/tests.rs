@@ -267,3 +267,21 @@ fn a_backup_from_before_a_migration_warns_that_it_has_to_run_again() {
     let [warning] = &warnings(90)[..] else { panic!("{:?}", warnings(90)) };
     assert!(warning.contains("rswarm service restart migrate"), "{warning}");
 }
+
+#[test]
+fn a_completed_job_waits_for_its_named_volumes_only() {
+    let mode = Mode::ReplicatedJob { completions: 1, max_concurrent: 1, deadline: Duration::ZERO };
+    let job = with_task(database(), |task| task.restart.condition = RestartCondition::None);
+    let (mut testbed, nodes) = running(ServiceSpec { mode, ..job });
+    let task = testbed.state.tasks().next().expect("the job's task").id;
+    testbed.report(task, Observed::Completed);
+    let wal = Volume::clone(testbed.state.volume("wal").expect("a record"));
+    let version = wal.version;
+    let volume = Some(Box::new(Volume { kind: VolumeKind::Anonymous, ..wal }));
+    let change = Change::SetVolume { name: "wal".into(), version, volume, restart: false };
+    testbed.commit(vec![change]).expect("it is current");
+
+    testbed.alter(nodes[0], |node| node.status = NodeStatus::Down);
+    let waiting: Vec<_> = lost_volumes(&testbed.state).into_iter().map(|(_, services)| services).collect();
+    assert_eq!(waiting, ["db", ""]);
+}
