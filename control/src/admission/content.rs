@@ -136,6 +136,10 @@ pub(super) fn update(
             let mut spec = user.spec.clone();
             if !pins_content_versions(state, user) && set_version(&mut spec, id, number, payload) {
                 reuse_versions(state, user, &mut spec);
+                // A canary would carry the paused version along, and promote it.
+                if let Some(strategy) = spec.strategy.as_mut().filter(|_| paused_release(user).is_some()) {
+                    strategy.once.skips_canary = true;
+                }
                 changes.extend(service::update_spec(state, user, spec)?.0);
             }
             if let Some(mut next) = user.pending.as_deref().cloned()
@@ -157,8 +161,16 @@ pub(super) fn mark_rotation(state: &State, changes: &mut [Change]) {
 
 const HELD_ROTATION: &str = "new data waits for `rswarm service resume` or `rswarm service rollback`; ";
 
-/// The changes that pause again each update to a new version that the `rotation` of a secret or config would resume.
-/// Workloads roll on, as in Kubernetes.
+/// The status of a service's paused update to a new version, which a rotation must not resume. Workloads roll on, as in
+/// Kubernetes.
+fn paused_release(service: &Service) -> Option<&UpdateStatus> {
+    let status = service.update_status.as_ref().filter(|status| status.state == UpdateState::Paused)?;
+    let served = history::fallback_revision(service)?.record?;
+    let is_new_version = served.version != service.current_record().version;
+    (is_new_version && !service.has_manifest()).then_some(status)
+}
+
+/// The changes that pause again each [update](paused_release) that the `rotation` of a secret or config would resume.
 pub(super) fn keep_updates_paused(
     state: &State,
     rotation: &[Change],
@@ -167,17 +179,9 @@ pub(super) fn keep_updates_paused(
     let mut pauses = Vec::new();
     for change in rotation {
         let Change::UpdateService { service, .. } = change else { continue };
-        let Some(old) = state.service(*service).filter(|old| !old.has_manifest()) else { continue };
-        let Some(status) = old.update_status.as_ref().filter(|status| status.state == UpdateState::Paused)
-        else {
-            continue;
-        };
-        let served = history::fallback_revision(old).and_then(|revision| revision.record);
-        if served.is_none_or(|served| served.version == old.current_record().version) {
-            continue;
-        }
+        let Some(status) = state.service(*service).and_then(|old| paused_release(old)) else { continue };
         let rotated = state.after(rotation, now)?;
-        let Some(new) = rotated.service(*service).filter(|new| new.canary().is_none()) else { continue };
+        let Some(new) = rotated.service(*service) else { continue };
         if new.update_status.as_ref().is_some_and(|status| status.state == UpdateState::Updating) {
             let message = format!("{HELD_ROTATION}{}", status.message.trim_start_matches(HELD_ROTATION));
             pauses.push(Change::SetUpdateStatus {

@@ -144,6 +144,29 @@ fn the_update_of_a_global_service_fails_if_its_image_is_for_another_platform() {
 }
 
 #[test]
+fn a_rotation_starts_no_canary_of_a_paused_version() {
+    let mut shop = Shop::new();
+    shop.set_password("first");
+    shop.run(with_password(project(1, "done", "app")), 30);
+    let mut spec = with_image(&shop, 2, "other");
+    let canary = CanaryConfig { weight: 50, duration: Duration::from_secs(5), ..CanaryConfig::default() };
+    let mut strategy = RolloutStrategy { canary: Some(canary), ..RolloutStrategy::default() };
+    strategy.once.skips_canary = true;
+    spec.strategy = Some(strategy);
+    shop.run(update(spec), 2);
+    shop.run(Request::PauseUpdate { service: "web".into(), pause: true }, 10);
+    assert_eq!(shop.running("web"), [2, 1]);
+
+    shop.set_password("second");
+    shop.world.run(Duration::from_secs(60));
+    assert_eq!(shop.running("web"), [2, 1]);
+
+    shop.run(Request::PauseUpdate { service: "web".into(), pause: false }, 60);
+    assert_eq!(shop.running("web"), [2, 2]);
+    assert_eq!(shop.password_of("web"), "second");
+}
+
+#[test]
 fn a_rotation_leaves_the_update_to_another_version_paused() {
     let mut shop = Shop::new();
     shop.set_password("first");
