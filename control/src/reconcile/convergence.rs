@@ -116,8 +116,10 @@ pub fn completed_slot_count(state: &State, service: &Service) -> u32 {
 /// A service's task counts, for listings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TaskCounts {
-    /// Running tasks, excluding those on lost nodes.
+    /// Running tasks, excluding those that are not ready or are on lost nodes.
     pub running: u32,
+    /// The running tasks that are not ready.
+    pub unready: u32,
     /// The tasks that the service should have now.
     pub desired: u32,
     /// For a job, the slots that have completed.
@@ -133,8 +135,10 @@ pub fn task_counts(state: &State, service: &Service) -> TaskCounts {
             && task.is_wanted()
             && state.node_of_task(task).is_some_and(|node| !node.status.is_lost())
     };
+    let started = || state.tasks_of(service.id).filter(runs);
     TaskCounts {
-        running: state.tasks_of(service.id).filter(runs).count() as u32,
+        running: started().filter(|task| task.is_serving()).count() as u32,
+        unready: started().filter(|task| !task.is_serving()).count() as u32,
         desired: desired_task_count(state, service),
         completed: completed_slot_count(state, service),
         total: total_task_count(state, service),
@@ -386,6 +390,7 @@ pub fn describe_stuck_task(task: &Task) -> StuckTask {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::state::{Change, Report};
     use crate::testing::{Testbed, spec, testbed};
 
     #[test]
@@ -404,6 +409,19 @@ mod tests {
     }
 
     #[test]
+    fn a_task_that_is_not_ready_does_not_count_as_running() {
+        let mut testbed = testbed();
+        let web = testbed.service(spec("web", 2));
+        testbed.tick();
+        testbed.report_all_running();
+        let task = testbed.tasks(web)[0].id;
+        let report = Report { ready: Some(false), ..testbed.report_of(task, Observed::Running) };
+        testbed.commit(vec![Change::Report(report)]).expect("reports are never stale");
+        let service = testbed.state.service(web).expect("it was just made");
+        assert_eq!(task_counts(&testbed.state, service).running, 1);
+    }
+
+    #[test]
     fn tasks_on_a_lost_node_do_not_count_as_running() {
         let mut testbed = testbed();
         let web = testbed.service(spec("web", 2));
@@ -412,7 +430,7 @@ mod tests {
         let counts = |testbed: &Testbed| {
             task_counts(&testbed.state, testbed.state.service(web).expect("it was just made"))
         };
-        let all_running = TaskCounts { running: 2, desired: 2, completed: 0, total: 2 };
+        let all_running = TaskCounts { running: 2, unready: 0, desired: 2, completed: 0, total: 2 };
         assert_eq!(counts(&testbed), all_running);
         let node = testbed.tasks(web)[0].node.expect("it was placed");
         testbed.alter(node, |node| node.status = NodeStatus::Down);

@@ -16,7 +16,7 @@ pair!((String, BTreeMap<NetworkId, Ipv4Addr>) = pb::NamedVips { name, vips });
 
 impl From<TaskCounts> for pb::ServiceStatus {
     fn from(counts: TaskCounts) -> Self {
-        let TaskCounts { running, desired, completed, total } = counts;
+        let TaskCounts { running, desired, completed, total, .. } = counts;
         Self { running, desired, completed, total }
     }
 }

@@ -59,7 +59,9 @@ fn autoscaler_status(state: &State, object: &Object) -> Option<(Value, u64)> {
     let service = service_of(state, object.namespace(), object.at("spec.scaleTargetRef.name").text())?;
     let counts = convergence::task_counts(state, service);
     let scaled_at = service.last_scale_decision().map(|it| time(it.at));
-    let status = json!({"currentReplicas": counts.running, "desiredReplicas": counts.desired, "lastScaleTime": scaled_at});
+    let current = counts.running + counts.unready;
+    let status =
+        json!({"currentReplicas": current, "desiredReplicas": counts.desired, "lastScaleTime": scaled_at});
     Some((status, service.meta.version))
 }
 
