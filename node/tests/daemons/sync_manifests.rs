@@ -55,6 +55,11 @@ fn an_overlay_is_deployed_pruned_and_rolled_back() {
     assert_eq!(setting(), "one");
     assert!(ok("sync diff shop").contains("No changes"));
 
+    let account = "---\n{apiVersion: v1, kind: ServiceAccount, metadata: {name: robot}}";
+    server.commit(&[("base/web.yaml", &format!("{WEB}{account}"))]).unwrap();
+    let diff = ok("sync diff shop");
+    assert!(diff.contains("+ ServiceAccount/robot") && !diff.contains("No changes"), "{diff}");
+
     push("two", "");
     ok("sync now shop");
     assert_eq!((setting(), ok("config ls -q").lines().count()), ("two".into(), 1));

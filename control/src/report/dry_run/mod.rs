@@ -150,6 +150,22 @@ pub fn simulate_as(
 }
 
 impl DryRunOutcome {
+    /// Lists the change of an object without its values.
+    pub fn add_object(&mut self, object: String, action: changes::ChangeKind) {
+        let (before, after) = match action {
+            changes::ChangeKind::Add => ("", "declared"),
+            changes::ChangeKind::Change => ("different", "declared"),
+            changes::ChangeKind::Remove => ("declared", ""),
+        };
+        self.differences.push(Difference {
+            of: object.clone(),
+            path: String::new(),
+            before: before.into(),
+            after: after.into(),
+        });
+        self.changes.push(changes::ObjectChange { object, action, values: Vec::new() });
+    }
+
     /// Describes how `now`, a later dry run of the same request, differs from this outcome; `None` if there is no
     /// relevant difference. Reservations and durations are ignored.
     pub fn describe_drift(&self, now: &Self) -> Option<String> {

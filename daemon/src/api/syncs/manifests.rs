@@ -56,7 +56,10 @@ impl Control {
 
         let prepared =
             self.prepare_resolved(Purpose::DryRun, Request::Batch(steps)).await.map_err(blocker)?;
-        let outcome = self.simulate(&prepared).await.map_err(blocker)?;
+        let mut outcome = self.simulate(&prepared).await.map_err(blocker)?;
+        for (object, action) in Planner::changed_objects(&state, &after, &source.name) {
+            outcome.add_object(object, action);
+        }
         Ok(pb::DryRunResult { warnings: warnings.collect(), ..pb::DryRunResult::from(&outcome) })
     }
 

@@ -10,13 +10,14 @@ use crate::diagnostic::{Diagnostic, Diagnostics, Severity};
 use crate::object::{Object, ObjectKey};
 use crate::stored;
 use crate::translate::{Context, translate};
-use crate::write::{self, Plan, SyncWrite, Write, drifted_objects};
+use crate::write::{self, Plan, SyncWrite, Write, drifted_objects, has_drifted};
 use rswarm_control::admission::{BatchStep, OwnedObjects, Rejection, Request, preview_batch};
 use rswarm_control::ids::ContentId;
 use rswarm_control::leader::sync::{Deployment, ManifestPlanner, Manifests};
 use rswarm_control::model::{
     DeclaredService, Manifest, RedactedBytes, Release, local_name, namespace_of, qualify,
 };
+use rswarm_control::report::dry_run::changes::ChangeKind;
 use rswarm_control::rules::access::Caller;
 use rswarm_control::state::State;
 use rswarm_control::time::{Timestamp, WallTime};
@@ -142,6 +143,20 @@ impl Planner {
         let uploaded = preview_batch(state, caller, &steps, now)?;
         steps.extend(write::plan(&uploaded, caller, &write, now, self.wall)?.steps);
         Ok(steps)
+    }
+
+    /// The objects of a stack that a commit adds, changes or removes, as `KIND/NAME`. Many translate to nothing that a dry
+    /// run would list.
+    pub fn changed_objects(before: &State, after: &State, stack: &str) -> Vec<(String, ChangeKind)> {
+        let find = |state: &State, manifest: &Manifest| {
+            state.manifest(&manifest.namespace, &manifest.kind, &manifest.name).cloned()
+        };
+        let written = after.manifests_of(stack).filter_map(|new| match find(before, new) {
+            None => Some((new.reference(), ChangeKind::Add)),
+            Some(old) => has_drifted(after, new, &old).then(|| (new.reference(), ChangeKind::Change)),
+        });
+        let removed = before.manifests_of(stack).filter(|old| find(after, old).is_none());
+        written.chain(removed.map(|old| (old.reference(), ChangeKind::Remove))).collect()
     }
 
     /// The warnings about a stack's objects, with their files.

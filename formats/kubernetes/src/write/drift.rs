@@ -57,15 +57,16 @@ pub(crate) fn drifted_objects<'a>(
     let drifted = release.manifests.iter().filter(|released| match current(released) {
         // A later commit has moved it to another stack.
         Some(stored) if stored.owner != released.owner && !stored.owner.is_empty() => false,
-        Some(stored) => !stored.differences.is_empty() || differs(state, released, stored),
+        Some(stored) => has_drifted(state, released, stored),
         None => released.kind != "Job",
     });
     drifted.map(Manifest::reference).collect()
 }
 
-fn differs(state: &State, released: &Manifest, current: &Manifest) -> bool {
+/// Whether an object differs from what a commit declares. `state` must have the values of both.
+pub(crate) fn has_drifted(state: &State, released: &Manifest, current: &Manifest) -> bool {
     let mut values = released.values.values().zip(current.values.values());
-    if values.any(|(old, new)| !state.has_same_data(*old, *new)) {
+    if !current.differences.is_empty() || values.any(|(old, new)| !state.has_same_data(*old, *new)) {
         return true;
     }
     if released.json == current.json {

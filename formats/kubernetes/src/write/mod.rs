@@ -25,7 +25,7 @@ mod settings;
 mod through;
 
 pub use crate::stored::{is_derived, is_read_only, stored_object};
-pub(crate) use drift::drifted_objects;
+pub(crate) use drift::{drifted_objects, has_drifted};
 pub use due::{FollowUp, due_follow_ups, has_follow_ups};
 pub use expiry::next_job_expiry;
 pub(crate) use hooks::DEPENDENCIES_FIELD;
