@@ -106,6 +106,7 @@ fn return_to(
     options: RequestOptions,
 ) -> Result<Vec<Change>, Rejection> {
     check_networks(state, target.entry)?;
+    check_has_template(service, target.entry)?;
     let is_one_shot = one_shot::is_one_shot(state, service);
     let mut spec = restored_spec(state, service, target, options);
     if reason.automatic {
@@ -146,6 +147,17 @@ fn restored_spec(
         history::keep_rotated_data(state, service, target.entry, &mut spec);
     }
     spec
+}
+
+/// A stack's rollback can make a workload of a service that has had no manifest. kubectl could not show those revisions.
+fn check_has_template(service: &Service, target: &Revision) -> Result<(), Rejection> {
+    if service.spec.task.template_hash() == 0 || target.spec.task.template_hash() != 0 {
+        return Ok(());
+    }
+    Err(Rejection::FailedPrecondition(format!(
+        "revision {} of service {} is from before it had a manifest\nhelp: deploy that version again",
+        target.number, target.spec.name
+    )))
 }
 
 fn check_networks(state: &State, target: &Revision) -> Result<(), Rejection> {
