@@ -53,7 +53,7 @@ async fn run_sync(reader: &Reader, leadership: &Leadership, sync: Arc<GitSync>) 
         |now: &GitSync| (&now.spec, &now.secrets, now.paused) == (&sync.spec, &sync.secrets, sync.paused);
     tokio::select! {
         biased;
-        () = wait_while(cluster, name, is_same) => {}
+        () = wait_while(cluster, name, |_, sync| is_same(sync)) => {}
         () = evaluate(reader, name) => {}
         () = poller::run(reader, polls, &sync), if !sync.paused => {}
     }
@@ -64,7 +64,7 @@ async fn run_sync(reader: &Reader, leadership: &Leadership, sync: Arc<GitSync>) 
 
 async fn evaluate(reader: &Reader, name: &str) {
     loop {
-        wait_while(&reader.cluster, name, |sync| !sync.is_active()).await;
+        wait_while(&reader.cluster, name, |state, sync| !sync.is_active(state)).await;
         match propose(reader, name, |state, cx| rswarm_control::leader::sync::evaluate(state, name, cx)).await
         {
             Ok(true) => continue,
@@ -76,9 +76,10 @@ async fn evaluate(reader: &Reader, name: &str) {
 }
 
 /// Waits while a sync exists and meets a condition.
-async fn wait_while(cluster: &Cluster, name: &str, condition: impl Fn(&GitSync) -> bool) {
+async fn wait_while(cluster: &Cluster, name: &str, condition: impl Fn(&State, &GitSync) -> bool) {
     let mut applied = cluster.view().watch();
-    while cluster.state().sync(name).is_some_and(|sync| condition(sync)) {
+    let holds = |state: &State| state.sync(name).is_some_and(|sync| condition(state, sync));
+    while holds(&cluster.state()) {
         if applied.changed().await.is_err() {
             // The manager is stopping, so wait for this future to be canceled along with the leader's term.
             std::future::pending::<()>().await;

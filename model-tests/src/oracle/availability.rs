@@ -86,6 +86,7 @@ impl Oracle {
                             && matches!(
                                 web.cause,
                                 Cause::Command(Verb::ServiceRollback | Verb::DockerRollback)
+                                    | Cause::AutomaticRollback
                             )
                 })
             });

@@ -107,8 +107,12 @@ impl Oracle {
             let record = self.record(&service);
             // An image that is declared in several ways may start in any of them.
             let migration = migration.clone().filter(|_| service == step.service(Key::Web));
-            let is_consistent =
-                record.versions.get(&image).is_none_or(|version| version.migration == migration);
+            let is_consistent = record
+                .versions
+                .get(&image)
+                .map_or(!record.served_before_removal.contains(&image), |version| {
+                    version.migration == migration
+                });
             record.version(image).migration = migration.filter(|_| is_consistent);
             record.version(image).new_secret = new_secret;
             record.rejected_secret.take_if(|_| step.verb == Verb::ServiceRollback);

@@ -35,7 +35,7 @@ impl Simulated {
     pub(super) fn advance(&mut self, limit: Timestamp) {
         let state = &self.world.state;
         let sync = state.syncs().next();
-        let is_active = has_follow_ups(state) || sync.is_some_and(|sync| sync.is_active());
+        let is_active = has_follow_ups(state) || sync.is_some_and(|sync| sync.is_active(state));
         let needs_load =
             state.services().any(|service| service.autoscale.is_some() || service.active_canary().is_some());
         let due = [

@@ -17,14 +17,26 @@ pub(crate) fn hold(
     stack.set_state(commit, SyncState::Held, message, now);
 }
 
-/// Holds a stack if the rollback of a service has withdrawn its release. Correcting that as drift would redeploy it.
+/// A service that was rolled back after the stack's release had succeeded.
+pub(crate) fn withdrawn_service<'a>(state: &'a State, name: &str, stack: &SyncedStack) -> Option<&'a String> {
+    let release = state.release(name, stack.release).filter(|_| stack.deadline.is_none())?;
+    release.withdrawn_services.first()
+}
+
+/// Holds a stack if the rollback of a service has withdrawn its release, or fails it if that rollback was automatic.
+/// Correcting it as drift would redeploy the release.
 pub(crate) fn hold_if_withdrawn(state: &State, name: &str, stack: &mut SyncedStack, now: Timestamp) {
-    let release = state.release(name, stack.release).filter(|_| stack.deadline.is_none());
-    let Some(service) = release.and_then(|release| release.withdrawn_services.first()) else { return };
+    let Some(service) = withdrawn_service(state, name, stack) else { return };
     let message = format!("service {service} was rolled back, and stays so until a commit changes the stack");
+    let update = state.service_by_name(service).and_then(|service| service.update_status.as_ref());
+    let is_automatic = update.is_some_and(|update| update.automatic);
     if stack.state == SyncState::Waiting {
         // A newer commit is still to be deployed.
         store_commit_release(state, name, stack);
+    } else if is_automatic && stack.state == SyncState::Synced {
+        store_commit_release(state, name, stack);
+        stack.report_failure(message.clone());
+        stack.set_state(&stack.commit.clone(), SyncState::Failed, message, now);
     } else {
         hold(state, name, stack, &stack.commit.clone(), message, now);
     }

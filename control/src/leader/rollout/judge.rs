@@ -154,7 +154,9 @@ fn judge_service(
     must_complete: bool,
     now: Timestamp,
 ) -> Option<Judgment> {
-    let version = if is_continued_without_record(release, service) { 0 } else { release.index };
+    let is_continued =
+        is_continued_without_record(release, service) || has_only_new_data(state, release, service);
+    let version = if is_continued { 0 } else { release.index };
     let awaited = AwaitedChange { version, started_at: release.at, ..AwaitedChange::default() };
     let status = rollout::status_of(state, service, awaited, must_complete, now)?;
 
@@ -226,6 +228,21 @@ fn is_continued_without_record(release: &Release, service: &Service) -> bool {
     service.record.is_none()
         && matches!(service.current_record().cause, RevisionCause::Restart | RevisionCause::Rotation)
         && release.version_of(service) == Some(service.desired_version())
+}
+
+/// Whether a workload of a commit was changed since, but still has the commit's template. That leaves the data of its
+/// Secrets and ConfigMaps, which continues the commit as `secret update` does in a Compose stack.
+fn has_only_new_data(state: &State, release: &Release, service: &Service) -> bool {
+    let name = &service.spec.name;
+    let declared = release.set.services.iter().find(|declared| declared.spec.name == *name);
+    let template = service.desired_spec().task.template_hash();
+    let is_latest =
+        || state.releases_of(&release.set.owner).last().is_some_and(|last| last.number == release.number);
+    release.has_synced_manifests()
+        && service.rollout.version_index() > release.index
+        && !release.withdrawn_services.contains(name)
+        && declared.is_some_and(|declared| declared.spec.task.template_hash() == template)
+        && is_latest()
 }
 
 /// Whether a slot of a new service is still down one monitor period after its first crash. This needs its own check,

@@ -16,7 +16,7 @@ const REVERT_RETRY_DELAY: Duration = Duration::from_secs(60);
 /// Returns the next changes to propose for a Git sync. Call this about once a second while the sync [is
 /// active](GitSync::is_active).
 pub fn evaluate(state: &State, name: &str, cx: Context<'_>) -> Vec<Change> {
-    let Some(stored) = state.sync(name).filter(|sync| sync.is_active()) else { return Vec::new() };
+    let Some(stored) = state.sync(name).filter(|sync| sync.is_active(state)) else { return Vec::new() };
     let mut sync = GitSync::clone(stored);
     if sync.resume_at.take_if(|at| *at <= cx.now).is_some() {
         sync.paused = false;
@@ -69,16 +69,18 @@ fn return_endpoints(
 
 impl GitSync {
     /// Whether this sync has pending work, such as a rollout or drift, and so needs periodic calls to [`evaluate`].
-    pub fn is_active(&self) -> bool {
-        let has_pending_work = |stack: &SyncedStack| {
+    pub fn is_active(&self, state: &State) -> bool {
+        let has_pending_work = |name: &str, stack: &SyncedStack| {
             stack.deadline.is_some()
                 || stack.drift_since.is_some()
                 || may_recover(stack)
                 || self.is_pruning_due(stack)
+                || holds::withdrawn_service(state, name, stack).is_some()
         };
         self.resume_at.is_some()
             || self.replaced_stack().is_some()
-            || !self.paused && self.stacks.values().any(|it| !it.paused && has_pending_work(it))
+            || !self.paused
+                && self.stacks.iter().any(|(name, stack)| !stack.paused && has_pending_work(name, stack))
     }
 
     /// Finds a stack that can now be removed, because the stacks that replace it are running.

@@ -428,6 +428,22 @@ fn a_commit_fails_if_its_config_map_breaks_a_workload_of_another_stack() {
 }
 
 #[test]
+fn new_data_from_outside_the_repository_continues_a_commit() {
+    for (image, status, expected) in [("app:2", "synced", "app:2"), ("app:2-crash", "failed", "app:1")] {
+        let web = |image| [mounting(deployment("web", image), "outside")];
+        let write =
+            |text| Write { objects: vec![(Object(config_map("outside", text)), None)], ..Write::default() };
+        let mut repository = Repository::empty();
+        repository.kubectl(write("one"));
+        repository.push(&web("app:1")).run(20);
+
+        repository.push(&web(image)).kubectl(write("two"));
+        repository.run(700).assert(status, expected, "");
+        assert_eq!(repository.get("ConfigMap", "outside")["data"]["text"], "two");
+    }
+}
+
+#[test]
 fn a_claim_in_another_namespace_is_not_taken_for_a_new_one() {
     let mut world = Repository::empty().ops.world;
     let action = rswarm_control::reconcile::namespaces::NamespaceAction::Create(Default::default());

@@ -31,7 +31,7 @@ fn a_service_stays_until_its_new_stack_has_succeeded() {
             ops.push(&[rest.clone(), stack("news", "web=v1 db=v1")]).world.new_leader();
             assert!(names(&ops).contains("blog_db"));
             assert_eq!(names(ops.run(60)), "blog_web news_db news_web");
-            assert!(sync::has_succeeded(ops.sync()) && !ops.sync().is_active());
+            assert!(sync::has_succeeded(ops.sync()) && !ops.sync().is_active(&ops.world.state));
         }
     }
 }
