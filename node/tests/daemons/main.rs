@@ -62,6 +62,7 @@ mod remote;
 #[path = "../sandbox/mod.rs"]
 mod sandbox;
 mod scheduled_stacks;
+mod sessions;
 mod sets;
 mod shutdown;
 mod sidecars;

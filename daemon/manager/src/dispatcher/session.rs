@@ -370,6 +370,12 @@ impl Session {
             let Ok(message) = message else { return "connection lost" };
             let received_at = Instant::now();
             let state = self.manager.cluster().state();
+            // Only a node's newest session is woken for changes. That can be an attempt which a broken link has delayed
+            // and the node has given up, so this one must not go on as if it were alive.
+            if state.node(self.node).is_some_and(|node| node.session > self.epoch) {
+                let _ = self.send(superseded_message()).await;
+                return "superseded by a newer one";
+            }
             let now = clock::cluster_time_after(state.cluster_time());
             self.leadership.heartbeats.record_heartbeat(self.node, now);
             if state.node(self.node).is_some_and(|node| node.status != NodeStatus::Ready) {
