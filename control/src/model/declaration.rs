@@ -10,6 +10,11 @@ pub const ONE_OFF_SERVICE_LABEL: &str = "rswarm.one-off.service";
 /// The label of a one-off container that names the stack of its service.
 pub const ONE_OFF_STACK_LABEL: &str = "rswarm.one-off.stack";
 
+/// The stack that the labels of a service or a container name, also for a one-off container.
+pub fn stack_label(labels: &super::Labels) -> Option<&String> {
+    labels.get(STACK_LABEL).or_else(|| labels.get(ONE_OFF_STACK_LABEL))
+}
+
 declare! {
     /// The apply set through which an object was last declared. An object belongs to one owner at most.
     #[derive(Clone, Debug, Default, PartialEq, Eq)]

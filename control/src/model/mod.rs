@@ -86,7 +86,9 @@ pub use content::{
     CERTIFICATE_LABEL, Content, ContentFile, ContentKind, ContentVersion, OnChange, Payload, RedactedBytes,
 };
 pub use cron::{CronJob, CronRun, CronRunState, CronSpec, Overlap};
-pub use declaration::{ComposeProject, Declaration, ONE_OFF_SERVICE_LABEL, ONE_OFF_STACK_LABEL, STACK_LABEL};
+pub use declaration::{
+    ComposeProject, Declaration, ONE_OFF_SERVICE_LABEL, ONE_OFF_STACK_LABEL, STACK_LABEL, stack_label,
+};
 pub use dependency::{Condition, Dependencies, dependency_order, find_cycle_through};
 pub use endpoint::{Endpoint, EndpointMode, EndpointSpec, PortMode, PortSpec, Protocol, PublishedPort};
 pub use generic::{

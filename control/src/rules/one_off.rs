@@ -32,7 +32,8 @@ pub fn derive(service: &ServiceSpec, id: Option<ServiceId>, stack: Option<&str>,
     };
     keep_inherited(&mut spec.labels);
     spec.labels.insert(ONE_OFF_SERVICE_LABEL.to_owned(), source.to_owned());
-    spec.labels.extend(stack.map(|stack| (ONE_OFF_STACK_LABEL.to_owned(), local_name(stack).to_owned())));
+    let stack_entry = stack.map(|stack| (ONE_OFF_STACK_LABEL.to_owned(), local_name(stack).to_owned()));
+    spec.labels.extend(stack_entry.clone());
 
     let task = Arc::make_mut(&mut spec.task);
     // With shared attempts, an eviction ends the job instead of starting it again.
@@ -49,6 +50,7 @@ pub fn derive(service: &ServiceSpec, id: Option<ServiceId>, stack: Option<&str>,
     task.containers.extend(others.into_iter().filter(|container| container.role != ContainerRole::Main));
     for container in &mut task.containers {
         keep_inherited(&mut container.labels);
+        container.labels.extend(stack_entry.clone());
         expand_placeholder(container, ".Service.Name", source);
         if let Some(id) = id {
             expand_placeholder(container, ".Service.ID", &id.to_string());

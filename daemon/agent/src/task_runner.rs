@@ -16,7 +16,7 @@ use rswarm_control::dispatch::assignment::AssignedTask;
 use rswarm_control::ids::{ContainerId, TaskId};
 use rswarm_control::model::{
     CONTAINERS_MAX, ContainerRole, ContainerSpec, Mount, Propagation, STACK_LABEL, local_name, namespace_of,
-    signal_number,
+    signal_number, stack_label,
 };
 use rswarm_control::reconcile::liveness::LEASE_GRACE;
 use rswarm_control::rules::template::Placeholders;
@@ -149,8 +149,7 @@ impl TaskRunner {
         labels.extend(followed_digest.map(|digest| super::tags::digest_label(spec, &digest)));
         labels.extend([super::route_ports::exposed_port_label(&config.exposed_ports)]);
         labels.insert(CREATED_LABEL.to_owned(), rswarm_base::clock::now().0.to_string());
-        let stack =
-            assigned_task.spec.containers.iter().find_map(|container| container.labels.get(STACK_LABEL));
+        let stack = assigned_task.spec.containers.iter().find_map(|container| stack_label(&container.labels));
         labels.extend(stack.map(|stack| (STACK_LABEL.to_owned(), stack.clone())));
         let servers = spec.options.dns.servers.iter().enumerate();
         labels.extend(servers.map(|(order, server)| (format!("{DNS_LABEL}{order:03}"), server.to_string())));

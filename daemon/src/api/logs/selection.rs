@@ -6,7 +6,7 @@ use rswarm_control::admission::{
     Rejection, find_running_task, find_service, is_run_name, no_such_service_or_task,
 };
 use rswarm_control::ids::ContainerId;
-use rswarm_control::model::{Labels, Node, QualifiedName, STACK_LABEL, Service, Task, local_name, sibling};
+use rswarm_control::model::{Labels, Node, QualifiedName, Service, Task, local_name, sibling, stack_label};
 use rswarm_control::rules::access::View;
 use rswarm_control::state::State;
 use rswarm_manager::cluster::rejection_status;
@@ -209,7 +209,7 @@ fn stack_of(state: &State, service: &Service) -> Option<String> {
     let cron_job = service.run_of.as_ref().and_then(|name| state.cron_job(name));
     match cron_job.map_or(&service.declaration, |job| &job.declaration) {
         Some(declaration) => Some(declaration.owner.clone()),
-        None => service.spec.labels.get(STACK_LABEL).map(|stack| sibling(&service.spec.name, stack)),
+        None => stack_label(&service.spec.labels).map(|stack| sibling(&service.spec.name, stack)),
     }
 }
 

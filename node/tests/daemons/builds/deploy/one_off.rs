@@ -45,6 +45,8 @@ secrets: {key: {file: key}}",
         assert_eq!((output.code, output.out.as_str()), (7, "secret\n"), "{output}");
     }
     assert_eq!(project.sh("rswarm compose run tool").success(), "migrated\nyes 1\nyes 1\n");
+    let found = project.sh("rswarm logs --grep 'yes 1' --stack tools").success();
+    assert!(found.contains("tools_tool-run-"), "{found}");
     project
         .sh("head -c 1000000 /dev/urandom >../dump; rswarm compose run -T tool cat <../dump | cmp - ../dump")
         .success();
