@@ -117,11 +117,17 @@ pub(super) fn apply_action(
             ));
         }
         Run => {
-            let run = runs::new_run(state, &VolumeIndex::new(state), &policy, now);
-            policy.run = Some(run.map_err(|error| match error {
+            let index = VolumeIndex::new(state);
+            let run = runs::new_run(state, &index, &policy, now).map_err(|error| match error {
                 source::StartError::Busy(why) => Rejection::Conflict(why),
                 source::StartError::Failed(why) => Rejection::FailedPrecondition(why),
-            })?);
+            })?;
+            if let Some(job) = runs::possible_client(state, &index, &policy) {
+                return Err(Rejection::Conflict(format!(
+                    "a run of {job} may be using a service that the backup stops"
+                )));
+            }
+            policy.run = Some(run);
         }
         Cancel if running.is_none() => {
             return Err(Rejection::FailedPrecondition(format!("no backup of {subject} is running")));

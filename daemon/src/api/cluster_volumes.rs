@@ -81,10 +81,9 @@ impl Control {
             self.admit(request_id, admission::Request::ChangeVolume { name: name.clone(), action }).await?;
         let moving_volumes =
             volumes::moving_group_volumes(&state, &name).into_iter().map(|volume| volume.as_ref().into());
-        Ok(pb::ChangeVolumeResponse {
-            moving: moving_volumes.collect(),
-            warnings: rswarm_control::reconcile::backups::move_warnings(&state, &name),
-        })
+        let mut warnings = rswarm_control::reconcile::backups::move_warnings(&state, &name);
+        warnings.extend(volumes::awaited_run_warning(&state, &name));
+        Ok(pb::ChangeVolumeResponse { moving: moving_volumes.collect(), warnings })
     }
 
     pub(super) async fn export_copy(

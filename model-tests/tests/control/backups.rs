@@ -354,6 +354,28 @@ fn a_volume_without_a_policy_is_reported_and_looked_for_in_all_destinations() {
 }
 
 #[test]
+fn a_move_stops_no_database_under_a_running_job() {
+    use rswarm_control::reconcile::volumes::{awaited_run_warning, node_with_copy};
+    for line in ["migrate job volume=data", "migrate job after=db"] {
+        let mut world = cluster();
+        service(&mut world, line);
+        world.run(Duration::from_secs(10));
+        let before = world.running();
+        let action = VolumeAction::Move { to: Some("n2".into()), downtime_max: Duration::ZERO };
+        world.submit(&Request::ChangeVolume { name: "data".into(), action }).unwrap();
+        assert_contains(awaited_run_warning(&world.state, "data").unwrap(), "service migrate");
+        world.run(Duration::from_secs(30));
+        assert_eq!(world.running(), before);
+
+        let job = world.state.service_by_name("migrate").expect("a job").id;
+        let task = world.state.tasks_of(job).next().expect("its task").id;
+        world.exit(task, 0);
+        world.run(Duration::from_secs(10));
+        assert_eq!(node_with_copy(&world.state, "data").unwrap().hostname, "n2");
+    }
+}
+
+#[test]
 fn a_volume_joins_its_backups_only_on_request_and_never_silently() {
     for (destination, other) in [("n3", "n2"), ("n2", "n3")] {
         let mut world = scheduled();

@@ -89,6 +89,27 @@ fn all_volumes_of_a_removed_node_are_restored_or_reported() {
 }
 
 #[test]
+fn the_volume_of_a_replica_that_the_cluster_does_not_know_is_restored_with_the_others() {
+    let Some(sandbox) = Sandbox::open() else { return };
+    let nodes = cluster(&sandbox, 1, 1);
+    let [first, second] = &nodes[..] else { panic!("two nodes") };
+    create(first, second, &["shard-1", "shard-2"], "");
+    for volume in ["shard-1", "shard-2"] {
+        write(second, volume, volume);
+        back_up(first, volume);
+    }
+    run(first, "volume backup rm shard-2").success();
+    run(first, "service rm db").success();
+    first.until("the volume is removed", |_| run(second, "volume rm shard-2").code == 0);
+    first.until("it is forgotten", |node| !run(node, "volume ls --cluster").out.contains("shard-2"));
+    run(first, "service create -d --name db --mount src=shard-{{.Task.Slot}},dst=/data rswarm/demo")
+        .success();
+
+    let restored = run(first, "volume restore --all");
+    assert!(restored.code == 0 && restored.out.contains("shard-2"), "{restored}");
+}
+
+#[test]
 fn a_verification_records_its_result_and_leaves_nothing_behind() {
     let Some(sandbox) = Sandbox::open() else { return };
     let nodes = cluster(&sandbox, 1, 1);

@@ -51,7 +51,7 @@ pub(crate) fn reconcile(builder: &mut PlanBuilder) {
         if policy.run.is_none() && policy.next.is_some_and(|next| next <= now) {
             let index = index.get_or_init(|| VolumeIndex::new(state));
             let should_wait = active_run(state, index, &policy, now).is_some()
-                || may_stop_server_of_job(state, index, &policy);
+                || possible_client(state, index, &policy).is_some();
             match run_wait_end(&policy).filter(|end| should_wait && *end > now) {
                 Some(end) => builder.wake_at_wall(end),
                 None => start_scheduled_run(state, index, &mut policy, now),
@@ -148,30 +148,22 @@ fn active_run(state: &State, index: &VolumeIndex, policy: &BackupPolicy, now: Wa
             (tasks.any(|task| is_working(task)) || job.due(now).is_some())
                 .then(|| format!("cron job {}", job.name))
         });
-    user.or_else(|| stops.then(|| running_dependent(state, index, &policy.volume))?)
+    let dependent =
+        || one_shot::running_dependent(state, &index.services(&policy.volume)).map(one_shot::describe);
+    user.or_else(|| stops.then(dependent)?)
 }
 
-/// Names a running job that depends on a user of the volume, as a migration does on its database.
-fn running_dependent(state: &State, index: &VolumeIndex, volume: &str) -> Option<String> {
-    let users = index.services(volume);
-    let is_dependent =
-        |service: &Service| service.spec.depends_on.keys().any(|name| users.contains(name.as_str()));
-    let job =
-        state.services().find(|service| is_dependent(service) && one_shot::is_running(state, service))?;
-    let kind = if job.run_of.is_some() { "cron job" } else { "service" };
-    Some(format!("{kind} {}", job.workload_name()))
-}
-
-/// Whether a backup would stop a service that a running job can reach. Kubernetes Jobs and one-off containers declare no
+/// Names a running job that can reach a service that a backup would stop. Kubernetes Jobs and one-off containers declare no
 /// dependencies, so a common network is the only sign that they may be using it.
-fn may_stop_server_of_job(state: &State, index: &VolumeIndex, policy: &BackupPolicy) -> bool {
+pub(crate) fn possible_client(state: &State, index: &VolumeIndex, policy: &BackupPolicy) -> Option<String> {
     if policy.spec.consistency != Consistency::Stop {
-        return false;
+        return None;
     }
     let users = index.users(&policy.volume);
     let networks: BTreeSet<_> = users.flat_map(|(unit, _)| &unit.service.spec.task.networks).collect();
     let is_neighbor = |job: &Service| job.spec.task.networks.iter().any(|network| networks.contains(network));
-    state.services().any(|job| is_neighbor(job) && one_shot::is_at_work(state, job))
+    let job = state.services().find(|job| is_neighbor(job) && one_shot::is_at_work(state, job))?;
+    Some(one_shot::describe(job))
 }
 
 /// Ends the run in progress, which also releases the tasks that it has stopped.

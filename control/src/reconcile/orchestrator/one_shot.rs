@@ -6,6 +6,7 @@ use super::{completed_slot_count, is_current};
 use crate::model::{CronJob, Desired, Mode, Observed, Service, Task, TaskReason};
 use crate::state::State;
 use crate::time::Timestamp;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// What users are told about a service that [skips its run](Service::skips_run).
@@ -15,6 +16,22 @@ pub(crate) const NOT_RUN_AGAIN: &str = "not run again, because this version has 
 pub(crate) fn is_running(state: &State, service: &Service) -> bool {
     let can_complete = service.spec.mode.is_job() || service.may_complete();
     can_complete && has_unfinished_run(state, service) && is_one_shot(state, service)
+}
+
+/// A running one-shot service that depends on one of these services, as a migration does on its database.
+pub(crate) fn running_dependent<'a>(state: &'a State, names: &BTreeSet<&str>) -> Option<&'a Service> {
+    let is_dependent =
+        |service: &Service| service.spec.depends_on.keys().any(|name| names.contains(name.as_str()));
+    state
+        .services()
+        .map(|service| &**service)
+        .find(|service| is_dependent(service) && is_running(state, service))
+}
+
+/// Names a one-shot service, or the cron job that it is a run of.
+pub(crate) fn describe(service: &Service) -> String {
+    let kind = if service.run_of.is_some() { "cron job" } else { "service" };
+    format!("{kind} {}", service.workload_name())
 }
 
 /// Whether a one-shot service or a one-off container is in the middle of its run.

@@ -21,7 +21,7 @@ pub use inventory::{
     used_by_other_owners,
 };
 pub(crate) use inventory::{find, volumes_needed_on};
-pub use moves::is_awaited_after_move;
+pub use moves::{awaited_run_warning, is_awaited_after_move};
 pub use reserved::is_reserved;
 pub use reverts::hold_reverted_volumes;
 pub use selection::{anonymous_volume_pattern, matches_volume_pattern};

@@ -8,7 +8,7 @@ use crate::model::{
     Availability, CopyLocation, MoveStage, Node, NodeStatus, Service, StaleCopy, Task, Volume, VolumeCopy,
     VolumeKind, VolumeMove, VolumeOrigin, VolumeScope, VolumeState,
 };
-use crate::reconcile::orchestrator::{format_seconds, is_current_or_unreplaceable};
+use crate::reconcile::orchestrator::{format_seconds, is_current_or_unreplaceable, one_shot};
 use crate::reconcile::plan::PlanBuilder;
 use crate::reconcile::scheduler::placement_group;
 use crate::rules::volume_use::{VolumeIndex, VolumeSlot, list};
@@ -45,6 +45,8 @@ pub(super) fn advance(builder: &mut PlanBuilder, index: &VolumeIndex) {
         let has_reached = |stage| {
             volumes.iter().all(|volume| incoming_copy(index, volume).is_some_and(|copy| copy.stage == stage))
         };
+        let awaits_run =
+            || volumes.iter().any(|volume| awaited_run(builder.state(), index, volume).is_some());
         let next: Box<dyn Fn(Volume) -> Volume> =
             match move_failure_reason(builder.state(), index, &volumes, &transfer) {
                 Some(failure) => Box::new(move |volume| Volume {
@@ -55,15 +57,36 @@ pub(super) fn advance(builder: &mut PlanBuilder, index: &VolumeIndex) {
                 None if transfer.finalizing && has_reached(MoveStage::Complete) => {
                     Box::new(|volume| commit_move(volume, &transfer, now))
                 }
-                None if !transfer.finalizing && has_reached(MoveStage::CaughtUp) => Box::new(|volume| {
-                    Volume { transfer: Some(VolumeMove { finalizing: true, ..transfer.clone() }), ..volume }
-                }),
+                None if !transfer.finalizing && has_reached(MoveStage::CaughtUp) && !awaits_run() => {
+                    Box::new(|volume| Volume {
+                        transfer: Some(VolumeMove { finalizing: true, ..transfer.clone() }),
+                        ..volume
+                    })
+                }
                 None => continue,
             };
         for volume in &volumes {
             builder.propose(next(Volume::clone(volume)).into_change(false));
         }
     }
+}
+
+/// A running one-shot service that the final pass of a move would stop, or whose database it would stop. One that waits
+/// for a service that is down holds nothing back, since the move may be what that service needs.
+fn awaited_run<'a>(state: &'a State, index: &'a VolumeIndex, volume: &Volume) -> Option<&'a Service> {
+    let users = || index.users(&volume.name).map(|(slot, _)| &*slot.service);
+    let serves = |user: &&Service| state.tasks_of(user.id).any(|task| task.is_wanted() && task.is_serving());
+    let serving = users().filter(serves).map(|user| user.spec.name.as_str()).collect();
+    let running_user = users().filter(serves).find(|user| one_shot::is_running(state, user));
+    running_user.or_else(|| one_shot::running_dependent(state, &serving))
+}
+
+/// Tells the user who has just begun to move a volume which run its final pass waits for.
+pub fn awaited_run_warning(state: &State, name: &str) -> Option<String> {
+    let index = VolumeIndex::new(state);
+    let volumes = super::moving_group_volumes(state, name);
+    let run = volumes.iter().find_map(|volume| awaited_run(state, &index, volume))?;
+    Some(format!("the move waits until a run of {} has finished", one_shot::describe(run)))
 }
 
 /// Starts volume moves for placement groups whose tasks cannot start or be updated on the node that has their volumes.

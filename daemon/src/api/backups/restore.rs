@@ -13,7 +13,7 @@ use rswarm_control::WallTime;
 use rswarm_control::admission::{self, BackupAction, Request};
 use rswarm_control::model::{Node, Upload, VolumeOrigin};
 use rswarm_control::reconcile::backups::restore::{self as plan, LATEST};
-use rswarm_control::reconcile::namespaces;
+use rswarm_control::reconcile::{namespaces, volumes};
 use rswarm_control::state::State;
 use rswarm_proto::v1 as pb;
 use std::time::Duration;
@@ -112,8 +112,8 @@ impl RestoreJob {
         }
     }
 
-    /// The lost volumes that have backups but no policy. Unknown volumes may have been removed on purpose, so they
-    /// only cause a warning.
+    /// The volumes with backups but no policy that are lost, or that a claim or a further replica would use. Other unknown
+    /// volumes may have been removed on purpose, so they only cause a warning.
     async fn find_lost_without_policy(&self) -> Vec<String> {
         let state = &self.source.state;
         let (volumes_without_policy, errors) = self.source.volumes_without_policy().await;
@@ -123,7 +123,12 @@ impl RestoreJob {
         let lost = plan::lost_volumes(state);
         let mut found = Vec::new();
         for name in plan::group_missing(state, volumes_without_policy).0.concat() {
-            let warning = if lost.iter().any(|(volume, _)| volume.name == name) {
+            let is_lost = lost.iter().any(|(volume, _)| volume.name == name);
+            if !is_lost && volumes::is_reserved(state, &name) {
+                found.push(name);
+                continue;
+            }
+            let warning = if is_lost {
                 found.push(name.clone());
                 format!(
                     "volume {name} has no backup policy; create one with `rswarm volume backup set {name}`"

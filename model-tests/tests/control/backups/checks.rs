@@ -220,6 +220,7 @@ fn a_scheduled_stop_waits_for_a_while_for_a_job_that_can_reach_the_service() {
     let due = policy(&world).next.expect("a schedule");
     world.run(due.since(world.wall_time()) + Duration::from_secs(20));
     assert_eq!(run_id(&world), None);
+    assert_contains(act(&mut world, "data", BackupAction::Run).unwrap_err(), "a run of service report");
 
     world.run(Duration::from_secs(12));
     assert!(run_id(&world).is_some(), "half of the interval is over");
