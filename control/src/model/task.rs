@@ -101,6 +101,13 @@ impl Task {
             && matches!(self.status.health, Health::Unchecked | Health::Healthy)
     }
 
+    /// A time since which a serving task has served without a restart in place. The time of a restart is that of the exit,
+    /// before its backoff, so the last report counts instead.
+    pub(crate) fn serving_since(&self) -> Option<Timestamp> {
+        let started_at = self.status.running_at.filter(|_| self.is_serving())?;
+        Some(if self.status.last_restart_at.is_some() { self.meta.updated_at } else { started_at })
+    }
+
     /// Whether the task's health check fails, and the task keeps running nevertheless.
     pub fn is_kept_unhealthy(&self) -> bool {
         self.is_live()

@@ -201,8 +201,7 @@ pub fn service_progress(state: &State, service: ServiceId) -> Option<ServiceProg
             if is_current_or_unreplaceable(state, service, task) {
                 current.insert(task.slot);
             }
-            progress.last_started_at =
-                progress.last_started_at.max(task.status.running_at).max(task.status.last_restart_at);
+            progress.last_started_at = progress.last_started_at.max(task.serving_since());
         }
         if task.is_live() && task.is_wanted() && !task.note.is_empty() {
             waiting = waiting.or(Some(task));

@@ -108,10 +108,7 @@ fn overlapping_pair(
         return Some(if may_begin { vec![new] } else { vec![old, new] });
     }
     let running_at = new.status.running_at.filter(|_| new.observed == Observed::Running);
-    let running_at = match new.status.last_restart_at {
-        Some(restarted_at) => running_at.filter(|_| new.is_serving()).map(|at| at.max(restarted_at)),
-        None => running_at,
-    };
+    let running_at = if new.status.last_restart_at.is_some() { new.serving_since() } else { running_at };
     match running_at.map(|at| at.after(service.active_update_config().healthy_time)) {
         // Select `new` explicitly instead of the newest task: after a rollback, the task with the current spec is the
         // older one.
