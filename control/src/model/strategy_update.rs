@@ -41,7 +41,10 @@ impl Service {
     pub(crate) fn next_stable(&self, feature_level: u32) -> StableRevision {
         let is_unproven = self.update_status.as_ref().is_some_and(|status| match status.state {
             UpdateState::Updating => status.canary.is_none() || self.active_canary().is_some(),
-            state => state == UpdateState::Paused,
+            UpdateState::Paused => {
+                self.record.is_none_or(|record| record.outcome != super::RevisionOutcome::Served)
+            }
+            _ => false,
         });
         let has_returned = feature_level >= RETURN_TO_STABLE_LEVEL && self.returns_to_stable();
         let previous_stable = if is_unproven && !has_returned {

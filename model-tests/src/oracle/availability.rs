@@ -6,7 +6,7 @@ use crate::history::{Key, Step};
 use crate::image::{Behavior, Image};
 use crate::law::{Cause, Law};
 use crate::meetings::object_of;
-use crate::observation::{Snapshot, Spec};
+use crate::observation::{Container, Snapshot, Spec};
 use crate::verb::Verb;
 use rswarm_control::model::{DEFAULT_NAMESPACE, namespace_of};
 use std::collections::BTreeSet;
@@ -52,7 +52,13 @@ impl Oracle {
 
     pub(super) fn record_policy(&mut self, service: &str, old: Option<&Spec>, new: &Spec) {
         let now = self.now;
+        let is_draining = |container: &Container| {
+            container.service == service && self.ledger.drained.contains(&container.node)
+        };
+        let must_move = self.previous.containers.iter().any(is_draining);
         let record = self.record(service);
+        // A drain that is under way continues in the new order.
+        record.may_have_gap |= must_move && !new.starts_first;
         record.has_old_replica_set &=
             new.image.fails_at_once() && new.replicas != Some(0) && new.volume.is_none();
         record.is_restarting |= new.is_stopped;
@@ -129,8 +135,11 @@ impl Oracle {
         // A port or a volume that the commit needs is given up at once (git.md).
         let is_early = is_failing && !web.answers.is_empty() && old.ports.is_empty() && old.volume.is_none();
         let is_pruned_by_hand = self.meetings.words_of(service).contains(Key::Prune.word());
-        let holds =
-            if is_declared { !self.record(service).is_handmade || is_pruned_by_hand } else { !is_early };
+        // An earlier commit may still take over its port, if the newest could not be deployed.
+        let was_dropped = !old.ports.is_empty()
+            && self.previous.problems.iter().any(|problem| problem.contains("already in use"));
+        let may_go = !self.record(service).is_handmade || is_pruned_by_hand || was_dropped;
+        let holds = if is_declared { may_go } else { !is_early };
         let declared = self.repository.values().flat_map(Step::requested_images).map(|(name, _)| name);
         let holds = holds || self.may_free_quota(file.namespace(), &Vec::from_iter(declared));
         let note = if is_declared { ", although git declares it" } else { "" };

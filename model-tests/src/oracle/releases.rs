@@ -351,7 +351,7 @@ impl Oracle {
             let may_skip = !source.is_from_stack && !is_of_service;
             // What a service ran before it was removed is forgotten.
             let may_have_served = target.served > Served::No || target.order == 0;
-            let holds = may_have_served && (target.order >= order || may_skip);
+            let holds = has_kept_serving || may_have_served && (target.order >= order || may_skip);
             self.check_service(Law::LastServed, service, holds, || {
                 format!("has returned to {kind} {to} instead of {best}")
             });

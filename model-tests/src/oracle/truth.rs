@@ -179,7 +179,14 @@ impl Oracle {
                 && container.image == image
                 && self.ledger.drained.contains(&container.node)
         });
-        let count = record.answers.len() + evicted.count();
+        // The final pass of a move can stop a service that the command has left alone.
+        let is_moving = spec.volume.is_some()
+            && !self.command.touched.contains(service)
+            && snapshot
+                .problems
+                .iter()
+                .any(|problem| problem.contains(service) && problem.contains("is being moved"));
+        let count = record.answers.len() + evicted.count() + usize::from(is_moving);
         if let Some(replicas) = replicas.filter(|replicas| count < *replicas as usize) {
             return Some(format!(
                 "answers with {} of {replicas} containers of {image}",

@@ -162,7 +162,9 @@ fn plan_release(
 
     // The release describes the stack as it will be, whenever it is pruned.
     let (mut changes, after) = draft.emit(Pruning::AtOnce)?;
-    let is_pruning_deferred = target.is_none() && pruning::can_wait(&draft, set);
+    let may_defer = target
+        .is_none_or(|target| target.entry.manifests.is_empty() && pruning::replaces_working_service(&draft));
+    let is_pruning_deferred = may_defer && pruning::can_wait(&draft, set);
     if is_pruning_deferred {
         changes = draft.emit(Pruning::AfterSuccess)?.0;
     }

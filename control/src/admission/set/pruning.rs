@@ -5,6 +5,7 @@ use super::super::{Rejection, RequestOptions};
 use super::draft::{Draft, Entry};
 use super::{Done, OwnedObjects, Pruning, object_outcomes};
 use crate::model::{DeclaredSet, ObjectKind, ObjectRef, Release, ReleaseOutcome, Service};
+use crate::reconcile::orchestrator::one_shot;
 use crate::state::{Change, State};
 use crate::time::Timestamp;
 use std::sync::Arc;
@@ -17,6 +18,26 @@ pub(super) fn can_wait(draft: &Draft<'_>, set: &DeclaredSet) -> bool {
     let has_manifests = state.manifests_of(&set.owner).next().is_some();
     let is_urgent = draft.options.prunes_at_once || draft.options.interrupts || has_manifests;
     prunes && !is_urgent && (state.is_from_sync(set) || (state.stores_history() && draft.has_rollout(set)))
+}
+
+/// Whether a rollback undoes a rename: it brings a server back, and drops one that works. Any other prunes at once,
+/// because what it drops may be the reason for it.
+pub(super) fn replaces_working_service(draft: &Draft<'_>) -> bool {
+    let state = draft.before;
+    let recreates = |entry: &Entry| match entry {
+        Entry::Change(Change::CreateService(service)) => !service.spec.mode.is_job() && !service.skips_run,
+        _ => false,
+    };
+    let works = |service: &Arc<Service>| {
+        service.has_ever_served()
+            && !one_shot::is_one_shot(state, service)
+            && state.tasks_of(service.id).any(|task| task.is_wanted() && task.is_serving())
+    };
+    let drops_working = |entry: &Entry| match entry {
+        Entry::Pruning(Change::RemoveService { service, .. }) => state.service(*service).is_some_and(works),
+        _ => false,
+    };
+    state.stores_history() && draft.entries.iter().any(recreates) && draft.entries.iter().any(drops_working)
 }
 
 /// Whether the stack's unfinished release is going to remove all that a set would.
@@ -43,9 +64,10 @@ pub(super) fn takes_back(state: &State, set: &DeclaredSet) -> bool {
     })
 }
 
-/// The removals for a release that has just succeeded. A sync prunes by itself, since it also waits for other stacks.
+/// The removals for a release that has just succeeded. A sync prunes after its commits by itself, since it also waits
+/// for other stacks.
 pub(crate) fn prune_after_success(state: &State, release: &Release, now: Timestamp) -> Vec<Change> {
-    if !release.set.prune || state.is_from_sync(&release.set) {
+    if state.is_from_sync(&release.set) && release.rollback_to.is_none() {
         Vec::new()
     } else {
         deferred_removals(state, release, now)
@@ -54,7 +76,10 @@ pub(crate) fn prune_after_success(state: &State, release: &Release, now: Timesta
 
 /// The removals that wait for a release. Secrets and configs stay if another service has begun to use one.
 pub(crate) fn deferred_removals(state: &State, release: &Release, now: Timestamp) -> Vec<Change> {
-    if !release.set.prune || release.rollback_to.is_some() {
+    let creates_service =
+        |(object, done): (ObjectRef<'_>, Done)| object.kind == ObjectKind::Service && done == Done::Created;
+    let has_pruned = release.rollback_to.is_some() && !release.changed_objects().any(creates_service);
+    if !release.set.prune || has_pruned {
         return Vec::new();
     }
     let without_contents = |_| {

@@ -1,6 +1,6 @@
 //! Keeps a sync from deploying what a user has rolled back, until a commit changes that stack.
 
-use crate::model::{SyncState, SyncedStack, legacy};
+use crate::model::{RevisionCause, SyncState, SyncedStack, legacy};
 use crate::state::State;
 use crate::time::Timestamp;
 
@@ -28,8 +28,8 @@ pub(crate) fn withdrawn_service<'a>(state: &'a State, name: &str, stack: &Synced
 pub(crate) fn hold_if_withdrawn(state: &State, name: &str, stack: &mut SyncedStack, now: Timestamp) {
     let Some(service) = withdrawn_service(state, name, stack) else { return };
     let message = format!("service {service} was rolled back, and stays so until a commit changes the stack");
-    let update = state.service_by_name(service).and_then(|service| service.update_status.as_ref());
-    let is_automatic = update.is_some_and(|update| update.automatic);
+    let cause = state.service_by_name(service).map(|service| service.current_record().cause);
+    let is_automatic = cause == Some(RevisionCause::AutomaticRollback);
     if stack.state == SyncState::Waiting {
         // A newer commit is still to be deployed.
         store_commit_release(state, name, stack);

@@ -155,7 +155,7 @@ fn judge_service(
     now: Timestamp,
 ) -> Option<Judgment> {
     let is_continued =
-        is_continued_without_record(release, service) || has_only_new_data(state, release, service);
+        is_continued_without_record(release, service) || continues_commit(state, release, service);
     let version = if is_continued { 0 } else { release.index };
     let awaited = AwaitedChange { version, started_at: release.at, ..AwaitedChange::default() };
     let status = rollout::status_of(state, service, awaited, must_complete, now)?;
@@ -230,19 +230,25 @@ fn is_continued_without_record(release: &Release, service: &Service) -> bool {
         && release.version_of(service) == Some(service.desired_version())
 }
 
-/// Whether a workload of a commit was changed since, but still has the commit's template. That leaves the data of its
-/// Secrets and ConfigMaps, which continues the commit as `secret update` does in a Compose stack.
-fn has_only_new_data(state: &State, release: &Release, service: &Service) -> bool {
+/// Whether a workload of a commit has since been restarted, or got new data in its Secrets and ConfigMaps, but is still
+/// what the commit declares. That continues the commit, as a restart or `secret update` does in a Compose stack.
+fn continues_commit(state: &State, release: &Release, service: &Service) -> bool {
     let name = &service.spec.name;
+    let owner = &release.set.owner;
+    let is_changed = release.has_synced_manifests() && service.rollout.version_index() > release.index;
+    if !is_changed || release.withdrawn_services.contains(name) {
+        return false;
+    }
+
     let declared = release.set.services.iter().find(|declared| declared.spec.name == *name);
     let template = service.desired_spec().task.template_hash();
-    let is_latest =
-        || state.releases_of(&release.set.owner).last().is_some_and(|last| last.number == release.number);
-    release.has_synced_manifests()
-        && service.rollout.version_index() > release.index
-        && !release.withdrawn_services.contains(name)
-        && declared.is_some_and(|declared| declared.spec.task.template_hash() == template)
-        && is_latest()
+    let has_template = declared.is_some_and(|declared| declared.spec.task.template_hash() == template);
+    let stack = state.sync_of(owner).map(|(_, stack)| stack).filter(|stack| stack.release == release.number);
+    let has_no_drift = stack
+        .zip(release.workload_manifest(name))
+        .is_some_and(|(stack, workload)| !stack.drift.contains(&workload.reference()));
+    let is_latest = state.releases_of(owner).last().is_some_and(|last| last.number == release.number);
+    is_latest && (has_template || has_no_drift)
 }
 
 /// Whether a slot of a new service is still down one monitor period after its first crash. This needs its own check,

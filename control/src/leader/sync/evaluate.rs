@@ -112,7 +112,8 @@ impl Evaluation<'_> {
         let state = self.state;
         if may_recover(self.stack) {
             let release = state.release(self.name, holds::commit_release(state, self.name, self.stack))?;
-            if judge_release(state, release, self.cx.now).verdict == Verdict::Succeeded {
+            let is_withdrawn = !release.withdrawn_services.is_empty();
+            if !is_withdrawn && judge_release(state, release, self.cx.now).verdict == Verdict::Succeeded {
                 let removals = self.prune(release).ok()?;
                 self.stack.release = release.number;
                 self.stack.state = SyncState::Deploying;

@@ -80,6 +80,20 @@ fn a_predecessor_keeps_its_port_until_its_successor_has_served() {
 }
 
 #[test]
+fn the_rollback_of_a_rename_keeps_the_port_served() {
+    let mut shop = Shop::new();
+    shop.run(with_image(1, "web", "app"), 30);
+    shop.run(with_image(2, "api", "app"), 30);
+
+    shop.run(stack_rollback(None), 1);
+    assert_eq!((port_holder(&shop), shop.running("api")), ("api", vec![2, 2]));
+    shop.pass(60);
+    assert_eq!((port_holder(&shop), shop.running("web")), ("web", vec![1, 1]));
+    assert_eq!(shop.world.state.service_by_name("api"), None);
+    assert_eq!(shop.outcomes().last(), Some(&"succeeded"));
+}
+
+#[test]
 fn a_successor_that_is_fixed_by_hand_gets_its_port() {
     let mut shop = Shop::new();
     shop.run(with_image(1, "web", "app"), 30);

@@ -438,8 +438,29 @@ fn new_data_from_outside_the_repository_continues_a_commit() {
         repository.push(&web("app:1")).run(20);
 
         repository.push(&web(image)).kubectl(write("two"));
-        repository.run(700).assert(status, expected, "");
+        repository.run(150).assert(status, expected, "");
         assert_eq!(repository.get("ConfigMap", "outside")["data"]["text"], "two");
+    }
+}
+
+#[test]
+fn a_pod_without_probes_that_keeps_crashing_fails_its_commit() {
+    let mut repository = Repository::new(&[deployment("web", "app:1")]);
+    repository.push(&[deployment("web", "app:2-crash")]);
+    repository.run(120).assert("failed", "app:1", "rolled back to release 1");
+}
+
+#[test]
+fn a_restart_continues_a_commit() {
+    for (image, status, expected) in [("app:2", "synced", "app:2"), ("app:2-crash", "failed", "app:1")] {
+        let mut repository = Repository::new(&[deployment("web", "app:1")]);
+        let hook = annotated(job("migrate", "migrate:1-slow"), "hook", "PreSync");
+        repository.push(&[hook, deployment("web", image)]).run(2);
+        repository.edit("Deployment", "web", |web| {
+            web["spec"]["template"]["metadata"]["annotations"] =
+                json!({"kubectl.kubernetes.io/restartedAt": "now"});
+        });
+        repository.run(150).assert(status, expected, "");
     }
 }
 
