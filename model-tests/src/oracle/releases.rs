@@ -171,6 +171,11 @@ impl Oracle {
             if effect == Some(Effect::Rollback) {
                 // The rotation itself may be what is undone.
                 self.record(service).rotated_secrets.clear();
+                // The earlier value is then current again, unless another service has the later one.
+                let records = self.ledger.services.values_mut();
+                let unaffected =
+                    records.filter(|record| record.spec.as_ref().is_none_or(|spec| !spec.has_secret));
+                unaffected.for_each(|record| record.rotated_secrets.clear());
                 self.forget_sibling_releases(service, 0);
                 self.record(service).forget_order_if_repeated(image);
             }

@@ -152,7 +152,9 @@ fn may_have_served(releases: &[&Arc<Release>], service: &Service, version: u64) 
             .peekable();
         version != service.desired_version()
             && sources.peek().is_some()
-            && sources.all(|release| release.outcome == Some(ReleaseOutcome::Failed))
+            && sources.all(|release| {
+                matches!(release.outcome, Some(ReleaseOutcome::Failed | ReleaseOutcome::Superseded))
+            })
     };
     service.has_served(version).unwrap_or_else(|| !has_failed_before())
 }

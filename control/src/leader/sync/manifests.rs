@@ -11,6 +11,7 @@ use crate::model::{
 use crate::reconcile::orchestrator::one_shot;
 use crate::state::{Change, Object, State};
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 const MOVABLE_KINDS: [&str; 3] = ["ConfigMap", "Secret", Manifest::CLAIM];
 
@@ -174,10 +175,17 @@ impl<'a> Stack<'a> {
         dropped: BTreeSet<String>,
     ) -> Option<Vec<Change>> {
         dropped.first()?;
-        let mut changes = self.admit_deleting(state, &BTreeSet::new()).ok()?;
         let pruned = state.after(at_once, self.cx.now).ok()?;
         let owned = OwnedObjects::for_owner(state, &self.source.name);
         let successors = OwnedObjects::for_owner(&pruned, &self.source.name).services;
+        // A workload of another kind takes over the name, which is no reason to drop the other objects early.
+        let has_successor =
+            |old: &&Arc<Manifest>| successors.iter().any(|new| old.is_workload_of(&new.spec.name));
+        let workloads = state.manifests_of(&self.source.name).filter(has_successor);
+        let replaced = &BTreeSet::from_iter(workloads.map(|old| old.reference())) & &dropped;
+        let dropped = &dropped - &replaced;
+        dropped.first()?;
+        let mut changes = self.admit_deleting(state, &replaced).ok()?;
 
         let release = find_release(&mut changes, &self.source.name)?;
         for old in owned.services.iter().filter(|old| old.run_of.is_none()) {
