@@ -61,6 +61,10 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     }
     let to = std::path::Path::new(&std::env::var("OUT_DIR")?).join("fields.txt");
     std::fs::write(to.with_file_name("names.rs"), names::generate(&descriptors)?)?;
+    std::fs::write(
+        to.with_file_name("response_streams.rs"),
+        format!("&{:?}", response_streams(&descriptors)),
+    )?;
     std::fs::write(to, fields)?;
     // With ordered maps, equal values have equal encodings. `Bytes` avoids copies on the way to the Raft log.
     prost_build::Config::new()
@@ -91,6 +95,20 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
 
 type Message = prost_types::DescriptorProto;
 type EnumDescriptor = prost_types::EnumDescriptorProto;
+
+/// The paths of the methods that respond with a stream.
+fn response_streams(descriptors: &prost_types::FileDescriptorSet) -> Vec<String> {
+    let mut paths = Vec::new();
+    for file in &descriptors.file {
+        for service in &file.service {
+            let streams = service.method.iter().filter(|method| method.server_streaming());
+            paths.extend(
+                streams.map(|method| format!("/{}.{}/{}", file.package(), service.name(), method.name())),
+            );
+        }
+    }
+    paths
+}
 
 /// Writes a line for each field: its name, its number, and everything that its encoding depends on.
 fn list_fields(to: &mut String, parent: &str, message: &Message) -> std::fmt::Result {

@@ -65,6 +65,12 @@ pub fn is_read(path: &str) -> bool {
     READ_METHODS.contains(&path)
 }
 
+/// Whether the call with this path responds with a stream, and not with a single message.
+pub fn responds_with_stream(path: &str) -> bool {
+    const PATHS: &[&str] = include!(concat!(env!("OUT_DIR"), "/response_streams.rs"));
+    PATHS.contains(&path)
+}
+
 /// The streaming methods that a worker may call on behalf of its local clients, in addition to `READ_METHODS`.
 const OPEN_TO_WORKERS: [&str; 2] = ["/rswarm.v1.Control/Logs", "/rswarm.v1.EventLog/Events"];
 

@@ -18,7 +18,9 @@ use rswarm_control::level::Requirement;
 use rswarm_control::model::IdentityKind;
 use rswarm_control::rules::access::Caller;
 use rswarm_proto::errors::Reason;
-use rswarm_proto::headers::{MASKED, REQUEST_ID, STALE, is_open_to_workers, is_read, request_id};
+use rswarm_proto::headers::{
+    MASKED, REQUEST_ID, STALE, is_open_to_workers, is_read, request_id, responds_with_stream,
+};
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
@@ -268,12 +270,12 @@ async fn forward_to_leader(
             }
         };
         let failed = tokio::select! {
-            reply = send_request(channel, call.to_request(true)) => match reply {
+            reply = receive_response(channel, call) => match reply {
                 Ok(response) if is_unavailable(&response) && call.can_retry(finder) => {
                     "leadership has just changed".into()
                 }
                 Ok(response) => return ForwardResult::Responded(older_leader::explain_unknown_method(response)),
-                Err(error) => super::dial::root_cause(&error),
+                Err(cause) => cause,
             },
             () = replaced => "it is unresponsive".into(),
         };
@@ -301,6 +303,21 @@ async fn forward_to_leader(
             Ok(Leader::Other { node, channel }) => (node, channel),
         };
     }
+}
+
+/// Sends a call to the leader. If it can be retried and has a single response, this waits for all of that, because the
+/// leader may also fail after sending the headers.
+async fn receive_response(channel: Channel, call: &RetryableRequest) -> Result<http::Response<Body>, String> {
+    let response = send_request(channel, call.to_request(true)).await;
+    let response = response.map_err(|error| super::dial::root_cause(&error))?;
+    let has_status = response.headers().contains_key("grpc-status");
+    if has_status || call.idempotency.is_none() || responds_with_stream(call.head.uri.path()) {
+        return Ok(response);
+    }
+
+    let (head, body) = response.into_parts();
+    let whole = body.collect().await.map_err(|status| status.message().to_owned())?;
+    Ok(http::Response::from_parts(head, Body::new(whole)))
 }
 
 async fn send_request(
@@ -426,3 +443,6 @@ impl hyper::body::Body for SharedBody {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;
