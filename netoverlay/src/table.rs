@@ -125,8 +125,7 @@ impl Network {
 
     /// Whether `address` lies in the subnet.
     pub fn contains(&self, address: Ipv4Addr) -> bool {
-        let mask = u32::MAX.checked_shl(32 - u32::from(self.prefix.min(32))).unwrap_or(0);
-        u32::from(address) & mask == u32::from(self.subnet) & mask
+        Subnet::around(self.subnet, self.prefix).contains(address)
     }
 }
 
@@ -147,12 +146,52 @@ pub struct Endpoint {
     /// The task's service; `None` if unknown. A task whose service is not listed in the network accepts no new
     /// connections.
     pub service: Option<Arc<str>>,
+    /// The task's address on another network, at which the members of this one reach it too.
+    pub primary: Option<PrimaryAddress>,
+}
+
+/// The address by which a task with several is known.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PrimaryAddress {
+    /// The address.
+    pub address: Ipv4Addr,
+    /// The prefix length of its network, in bits.
+    pub prefix_len: u8,
+}
+
+impl PrimaryAddress {
+    /// The subnet of its network.
+    pub fn subnet(self) -> Subnet {
+        Subnet::around(self.address, self.prefix_len)
+    }
+}
+
+/// An aligned block of addresses.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Subnet {
+    /// The first address.
+    pub base: Ipv4Addr,
+    /// The length of the prefix in bits, at most 32.
+    pub prefix_len: u8,
+}
+
+impl Subnet {
+    fn around(address: Ipv4Addr, prefix_len: u8) -> Self {
+        let prefix_len = prefix_len.min(32);
+        let mask = u32::MAX.checked_shl(32 - u32::from(prefix_len)).unwrap_or(0);
+        Self { base: (u32::from(address) & mask).into(), prefix_len }
+    }
+
+    /// Whether `address` lies in the block.
+    pub fn contains(self, address: Ipv4Addr) -> bool {
+        Self::around(address, self.prefix_len) == self
+    }
 }
 
 impl Endpoint {
     /// Creates an endpoint with no names and no known service.
     pub fn new(network: NetworkId, address: impl Into<Ipv4Addr>, node: NodeId) -> Self {
-        Self { network, address: address.into(), node, names: Vec::new(), service: None }
+        Self { network, address: address.into(), node, names: Vec::new(), service: None, primary: None }
     }
 }
 

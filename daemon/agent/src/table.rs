@@ -143,6 +143,9 @@ pub fn to_overlay_table(
                 node: to_overlay_node_id(route.node),
                 names: names.remove(address).unwrap_or_else(|| route.dns_names.clone()),
                 service: route.service.map(owner),
+                primary: route.primary.map(|cluster_table::PrimaryAddress { address, prefix_len }| {
+                    overlay::PrimaryAddress { address, prefix_len }
+                }),
             });
         }
     }

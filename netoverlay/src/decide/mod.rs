@@ -15,6 +15,7 @@ pub mod names;
 pub mod packet_filter;
 pub mod path_health;
 pub mod policy;
+pub mod primary_addresses;
 pub mod proxy;
 pub mod released_addresses;
 pub mod replay;

@@ -109,13 +109,18 @@ impl Policy {
         };
         let is_gone = |service: &Arc<str>| !listed.contains_key(&**service);
         let orphaned = endpoints().filter(|endpoint| endpoint.service.as_ref().is_some_and(is_gone));
-        policy.orphaned_tasks = orphaned.map(|endpoint| endpoint.address).collect();
+        let addresses =
+            |endpoint: &Endpoint| [Some(endpoint.address), endpoint.primary.map(|primary| primary.address)];
+        policy.orphaned_tasks = orphaned.flat_map(addresses).flatten().collect();
         for endpoint in endpoints() {
             let own = || closed(endpoint).then(|| endpoint.service.clone().unwrap_or_default());
             let Some(service) = subset_keys.get(&endpoint.address).cloned().unwrap_or_else(own) else {
                 continue;
             };
             policy.rules.entry(service.clone()).or_default();
+            policy
+                .protected_addresses
+                .extend(endpoint.primary.map(|primary| (primary.address, service.clone())));
             policy.protected_addresses.insert(endpoint.address, service);
             policy.tasks.insert(endpoint.address);
         }

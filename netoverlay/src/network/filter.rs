@@ -40,6 +40,20 @@ pub struct Vip {
 }
 
 impl Vip {
+    /// Leads every connection to one task, whether or not that is ready.
+    pub(crate) fn of_task(address: Ipv4Addr, task: Ipv4Addr) -> Self {
+        Self {
+            address,
+            backends: [task].into(),
+            draining: BTreeSet::new(),
+            closed: BTreeSet::new(),
+            affinity: false,
+            split: None,
+            ports: None,
+            task_ports: BTreeMap::new(),
+        }
+    }
+
     /// Merges in the tasks of another service with the same virtual IP. Tasks with an empty port map are treated as
     /// draining.
     pub(crate) fn merge(&mut self, mut other: Self) {
@@ -243,7 +257,7 @@ impl<'a> ConntrackRules<'a> {
     /// there is no policy.
     fn is_between_tasks(&self, source: Ipv4Addr, destination: Ipv4Addr) -> bool {
         let is_task = |address| self.spec.contains(address) && address != self.spec.gateway;
-        is_task(source) && is_task(destination)
+        is_task(source) && (is_task(destination) || self.vips.contains_key(&destination))
     }
 }
 

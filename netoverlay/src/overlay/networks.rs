@@ -8,6 +8,7 @@ use std::{
 };
 
 use crate::{
+    decide::primary_addresses::ForeignSubnets,
     ingress::{Connect, Connecting},
     network,
     table::NetworkId,
@@ -19,6 +20,7 @@ pub(super) struct Networks {
     networks: RwLock<HashMap<NetworkId, Arc<network::Network>>>,
     /// Maps each container endpoint to the same container's endpoint on the network that provides its default route.
     default_routes: RwLock<HashMap<Endpoint, Endpoint>>,
+    foreign_subnets: RwLock<Arc<ForeignSubnets>>,
 }
 
 type Endpoint = (NetworkId, Ipv4Addr);
@@ -38,6 +40,14 @@ impl Networks {
 
     pub fn ids(&self) -> BTreeSet<NetworkId> {
         self.networks.read().unwrap_or_else(PoisonError::into_inner).keys().copied().collect()
+    }
+
+    pub fn foreign_subnets(&self) -> Arc<ForeignSubnets> {
+        self.foreign_subnets.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub fn set_foreign_subnets(&self, subnets: ForeignSubnets) {
+        *self.foreign_subnets.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(subnets);
     }
 
     pub fn set_default_route(&self, endpoint: Endpoint, default: Endpoint) {
@@ -61,7 +71,7 @@ impl Networks {
     ) -> io::Result<(Arc<network::Network>, SocketAddrV4, SocketAddrV4)> {
         let get = |id| self.get(id).ok_or_else(|| io::Error::from(io::ErrorKind::NetworkUnreachable));
         let network = get(id)?;
-        let source = source_address(client, &network);
+        let source = self.source_address(client, &network);
         if network.spec().contains(*source.ip()) {
             return Ok((network, source, target));
         }
@@ -69,8 +79,22 @@ impl Networks {
         let routes = self.default_routes.read().unwrap_or_else(PoisonError::into_inner);
         let (id, address) = routes.get(&endpoint).copied().unwrap_or(endpoint);
         let network = get(id)?;
-        let source = source_address(client, &network);
+        let source = self.source_address(client, &network);
         Ok((network, source, SocketAddrV4::new(address, target.port())))
+    }
+
+    /// The client address that a container sees. It is the client's own, unless replies to that would stay in the
+    /// container or go to another network, or the client could impersonate a container.
+    fn source_address(&self, client: SocketAddr, network: &network::Network) -> SocketAddrV4 {
+        let is_internal = |address: Ipv4Addr| {
+            address.is_loopback()
+                || network.spec().contains(address)
+                || self.foreign_subnets().contains(address)
+        };
+        match client {
+            SocketAddr::V4(client) if !is_internal(*client.ip()) => client,
+            SocketAddr::V4(_) | SocketAddr::V6(_) => SocketAddrV4::new(network.spec().gateway, 0),
+        }
     }
 }
 
@@ -101,17 +125,5 @@ impl Connect for Networks {
     ) -> io::Result<Vec<std::net::TcpStream>> {
         let network = self.get(network).ok_or_else(|| io::Error::from(io::ErrorKind::NetworkUnreachable))?;
         network.gateway_sockets(gateway_address, count)
-    }
-}
-
-/// The client address that a container sees.
-fn source_address(client: SocketAddr, network: &network::Network) -> SocketAddrV4 {
-    match client {
-        // Keep the client's address unless it is a loopback address (replies would not leave the container) or inside
-        // the overlay subnet (the client could impersonate a container).
-        SocketAddr::V4(client) if !client.ip().is_loopback() && !network.spec().contains(*client.ip()) => {
-            client
-        }
-        SocketAddr::V4(_) | SocketAddr::V6(_) => SocketAddrV4::new(network.spec().gateway, 0),
     }
 }

@@ -2,6 +2,7 @@
 //! kernel with them.
 
 mod links;
+mod routes;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -26,6 +27,7 @@ use crate::{
         exited_tasks::ExitedTasks,
         forward::{DropReason, Routes},
         policy::Policy,
+        primary_addresses::{self, ForeignSubnets},
         released_addresses::ReleasedAddresses,
     },
     device::{format_error_chain, netns::Netns},
@@ -55,6 +57,8 @@ type AddressNodes<'a> = BTreeMap<(NetworkId, Ipv4Addr), &'a NodeId>;
 
 pub(super) struct AttachedSandbox {
     networks: Vec<(NetworkId, Ipv4Addr)>,
+    /// The routes that it was given to [foreign subnets](ForeignSubnets::routes).
+    routes: primary_addresses::Routes,
     /// Stops the sandbox's DNS server.
     dns: CancellationToken,
     /// The task that starts the sandbox's DNS server.
@@ -202,6 +206,7 @@ impl Reconciler {
         if table.generation < current {
             return Err(InvalidTable::Stale { given: table.generation, current }.into());
         }
+        self.networks.set_foreign_subnets(ForeignSubnets::new(&table));
         self.desired = Arc::new(table);
         self.released_addresses.update(&self.desired, std::time::Instant::now());
         self.send_routes();
@@ -317,6 +322,7 @@ impl Reconciler {
             }
         }
         self.reconcile().await;
+        self.update_routes(routes::Scope::All).await;
     }
 
     async fn repair_network(&mut self, id: NetworkId, network: &network::Network) -> Result<(), Error> {
@@ -407,6 +413,7 @@ impl Reconciler {
                 }
             }
         }
+        self.update_routes(routes::Scope::Changed).await;
         self.render().await;
     }
 
@@ -572,6 +579,10 @@ fn backends(view: &View, address_nodes: &AddressNodes<'_>, node: &NodeId, networ
         }
     });
     let mut merged: Vec<Vip> = vips.collect();
+    let endpoints = view.table.endpoints.iter().filter(|endpoint| endpoint.network == network);
+    merged.extend(
+        endpoints.filter_map(|endpoint| Some(Vip::of_task(endpoint.primary?.address, endpoint.address))),
+    );
     merged.sort_by_key(|vip| vip.address);
     merged.dedup_by(|next, first| {
         let is_shared = next.address == first.address;

@@ -93,6 +93,7 @@ impl OnWire<Vec<pb::TableRows>> for Vec<(NetworkAddress, TaskEntry)> {
                 task,
                 exposed_port,
                 template,
+                primary,
             } = *row;
             let has_id = task != TaskId(0);
             let (slot, is_global) = match slot {
@@ -110,6 +111,7 @@ impl OnWire<Vec<pb::TableRows>> for Vec<(NetworkAddress, TaskEntry)> {
                     has_id,
                     exposed_port,
                     template,
+                    primary.is_some(),
                 ))
                 .or_insert_with(|| {
                     let group = pb::TableRows {
@@ -128,6 +130,7 @@ impl OnWire<Vec<pb::TableRows>> for Vec<(NetworkAddress, TaskEntry)> {
             group.address_steps.push(address_delta(last_address, *address));
             group.nodes.push(node);
             group.tasks.extend(has_id.then_some(task.0));
+            group.primaries.extend(primary.as_ref().map(pb::PrimaryAddress::from));
             group.slot_steps.push(slot.wrapping_sub(std::mem::replace(last_slot, slot)).cast_signed());
         }
         groups.into_values().map(|(group, ..)| group).collect()
@@ -149,7 +152,11 @@ fn decode_rows(group: &pb::TableRows, rows: &mut Vec<(NetworkAddress, TaskEntry)
     let count = group.nodes.len();
     let addresses = group.addresses.len() + group.address_steps.len();
     let slots = group.slots.len() + group.slot_steps.len();
-    if addresses != count || slots != count || ![0, count].contains(&group.tasks.len()) {
+    let has_all_or_none = |length: usize| [0, count].contains(&length);
+    if addresses != count
+        || slots != count
+        || ![group.tasks.len(), group.primaries.len()].into_iter().all(has_all_or_none)
+    {
         let problem = "the address, slot, node and task lists differ in length".to_owned();
         return Err(Invalid::new("nodes", Problem::Malformed(problem)));
     }
@@ -160,6 +167,7 @@ fn decode_rows(group: &pb::TableRows, rows: &mut Vec<(NetworkAddress, TaskEntry)
     });
     let slots = group.slots.iter().copied().chain(steps);
     let mut tasks = group.tasks.iter().copied();
+    let mut primaries = group.primaries.iter();
     for (address, (node, slot)) in network_addresses(group).zip(group.nodes.iter().zip(slots)) {
         let slot = if group.is_global {
             Slot::Node(NodeId(slot))
@@ -184,6 +192,7 @@ fn decode_rows(group: &pb::TableRows, rows: &mut Vec<(NetworkAddress, TaskEntry)
                 task,
                 exposed_port,
                 template: group.template,
+                primary: field("primaries", primaries.next().copied())?,
             },
         ));
     }

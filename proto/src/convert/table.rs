@@ -4,8 +4,8 @@
 use super::{Invalid, OnWire, decode_map, field, messages, nested, pair};
 use crate::v1 as pb;
 use rswarm_control::dispatch::endpoints::{
-    Backend, EndpointTable, NamedEntry, NetworkTable, PortOverride, PublishedPort, Route, RoutedService,
-    Selection, ServiceEntry,
+    Backend, EndpointTable, NamedEntry, NetworkTable, PortOverride, PrimaryAddress, PublishedPort, Route,
+    RoutedService, Selection, ServiceEntry,
 };
 use rswarm_control::model::{LabelSettings, TrafficSplit};
 use rswarm_control::rules::http::HttpSource;
@@ -13,7 +13,8 @@ use rswarm_control::{NetworkId, TaskId};
 use std::net::Ipv4Addr;
 
 messages! {
-    Route = pb::Route { node, service, dns_names [names] }
+    Route = pb::Route { node, service, dns_names [names], primary }
+    PrimaryAddress = pb::PrimaryAddress { address, prefix_len }
     // Services without a virtual IP are listed separately, and their zero address is ignored.
     ServiceEntry = pb::ServiceEntry {
         service, name, aliases, vip, client_affinity, backends, draining, allow_list [allow], stack, split, named,

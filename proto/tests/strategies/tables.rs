@@ -5,8 +5,8 @@ use proptest::collection::{btree_map, vec};
 use proptest::prelude::*;
 use rswarm_control::dispatch::endpoints::{
     Backend, DirectoryPart, DiscoverySettings, EndpointTable, NamedEntry, NetworkTable, NodeEntry,
-    NodesDelta, PartDelta, PortOverride, PublishedPort, Route, RoutedService, SectionDelta, Selection,
-    ServiceAccess, ServiceEntry, TaskEntry, TrafficState,
+    NodesDelta, PartDelta, PortOverride, PrimaryAddress, PublishedPort, Route, RoutedService, SectionDelta,
+    Selection, ServiceAccess, ServiceEntry, TaskEntry, TrafficState,
 };
 use rswarm_control::model::{NamedEndpoint, Slot, TaskSelector, TrafficSplit};
 use rswarm_control::rules::http::HttpSource;
@@ -28,7 +28,8 @@ structs! {
             services
         })
     }
-    Route { node, service, dns_names }
+    Route { node, service, dns_names, primary }
+    PrimaryAddress { address, prefix_len }
     ServiceEntry { service, name, aliases, vip, client_affinity, backends, draining, allow_list, stack, split, named, unready, run_of, subsets, selections }
     Selection { selector, addresses }
     PortOverride { address, port, target }
@@ -45,7 +46,7 @@ structs! {
     NodeEntry { id, addr, status, without_http, hostname }
     ServiceAccess { name, aliases, vip, client_affinity, ports, bound_ports, fails_open, discovery, allow_list, legacy_http_routes, http_labels, http_source, split, is_autoscaled, wake_timeout, named, run_of, subsets }
     DiscoverySettings { stack, hostname, domainname, is_ordered }
-    TaskEntry { service, slot, node, traffic_state, spec_version, fails_startup_probe, task, exposed_port, template }
+    TaskEntry { service, slot, node, traffic_state, spec_version, fails_startup_probe, task, exposed_port, template, primary }
 }
 
 samples! {
@@ -66,7 +67,7 @@ samples! {
     .prop_map(|mut update| {
         update.upserted_tasks.sort_by_key(|((vni, _), row)| {
             let is_global = matches!(row.slot, Slot::Node(_));
-            (row.service, *vni, row.traffic_state, is_global, row.spec_version, row.fails_startup_probe, row.task.0 != 0, row.exposed_port, row.template)
+            (row.service, *vni, row.traffic_state, is_global, row.spec_version, row.fails_startup_probe, row.task.0 != 0, row.exposed_port, row.template, row.primary.is_some())
         });
         update.traffic_changes.sort_by_key(|((vni, _), standing)| (*vni, *standing));
         update.rows_gone.sort_by_key(|(vni, _)| *vni);

@@ -2,14 +2,14 @@
 //! other, the cost depends on the number of changes and not on the size of the state.
 
 use super::directory::{
-    DeltaMismatch, DirectoryPart, EndpointDirectory, GATEWAY_SERVICE_ID, NetworkAddress, NodeEntry, Section,
-    ServiceAccess, TaskEntry, TrafficState,
+    DeltaMismatch, DirectoryPart, EndpointDirectory, GATEWAY_SERVICE_ID, NetworkAddress, NodeEntry,
+    PrimaryAddress, Section, ServiceAccess, TaskEntry, TrafficState,
 };
 use super::names::{self, DiscoverySettings, NamedEntry};
 use crate::ids::{NetworkId, ServiceId, TaskId};
 use crate::model::{
     ChallengeResponse, DEFAULT_NAMESPACE, Health, Labels, Network, Node, NodeStatus, Observed, PoolRole,
-    Service, Slot, Task, namespace_of,
+    Service, Slot, Subnet, Task, namespace_of,
 };
 use crate::rules::http::{self, HttpSource};
 use crate::state::{Owner, State};
@@ -272,6 +272,9 @@ pub fn deltas_between(before: &State, after: &State) -> BTreeMap<DirectoryPart, 
             addresses.extend(old.into_iter().chain(new).flat_map(addresses_of));
         }
     }
+    if address_pools(before) != address_pools(after) {
+        addresses.extend(after.all_tasks().values().flat_map(addresses_of));
+    }
     addresses.extend(changed_gateway_addresses(before, after));
     for (id, address) in addresses {
         // This lookup should always succeed, because a network exists as long as any task has an address on it.
@@ -428,6 +431,7 @@ fn address_owner(state: &State, network: NetworkId, address: Ipv4Addr) -> Option
                 task: TaskId(0),
                 exposed_port: 0,
                 template: 0,
+                primary: None,
             };
             return Some(AddressOwner { entry: row, is_published: false, exposed_port: 0 });
         }
@@ -444,6 +448,7 @@ fn address_owner(state: &State, network: NetworkId, address: Ipv4Addr) -> Option
         task: names::id(task),
         template: task.spec.template_hash(),
         exposed_port: 0,
+        primary: primary_address(state, task, network),
     };
     let service = state.service(task.service);
     let publishes = service.is_some_and(|service| is_externally_reachable(state, service));
@@ -454,6 +459,21 @@ fn address_owner(state: &State, network: NetworkId, address: Ipv4Addr) -> Option
         is_published: publishes && task.addresses.first() == Some(&(network, address)),
         exposed_port,
     })
+}
+
+/// Only an address from the cluster's pools is offered on other networks. A namespace that has chosen another subnet
+/// could otherwise take the address of a server that its neighbors use.
+fn primary_address(state: &State, task: &Task, network: NetworkId) -> Option<PrimaryAddress> {
+    let &(first, address) = task.addresses.first().filter(|(first, _)| *first != network)?;
+    let subnet = state.network(first)?.subnet;
+    let has_one_address = task.spec.containers.first()?.options.one_address;
+    let is_from_pool = |pool: &Subnet| pool.contains(address) && pool.prefix_len() <= subnet.prefix_len();
+    (has_one_address && address_pools(state).iter().any(is_from_pool))
+        .then_some(PrimaryAddress { address, prefix_len: subnet.prefix_len() })
+}
+
+fn address_pools(state: &State) -> &[Subnet] {
+    state.cluster().map_or(&[], |cluster| &cluster.settings.address_pools)
 }
 
 fn traffic_state(task: &Task) -> TrafficState {

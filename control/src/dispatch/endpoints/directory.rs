@@ -169,6 +169,18 @@ pub struct TaskEntry {
     pub exposed_port: u16,
     /// The hash of the task's pod template; 0 if it has none.
     pub template: u64,
+    /// Set only in [`DirectoryPart::Network`], for the other networks of a task with one address.
+    pub primary: Option<PrimaryAddress>,
+}
+
+/// The address by which a task with several is known, such as a pod's IP. It is that of the task's first network, and
+/// works on the others too.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct PrimaryAddress {
+    /// The address.
+    pub address: Ipv4Addr,
+    /// The prefix length of its network, in bits.
+    pub prefix_len: u8,
 }
 
 /// The traffic that a task may get, judged by the task's own state.
@@ -205,7 +217,15 @@ impl EndpointDirectory {
                     |row: &TaskEntry| has_tasks || row.service != GATEWAY_SERVICE_ID || is_local(row);
                 let route = |((_, address), row): (&NetworkAddress, &TaskEntry)| {
                     let node = node_of(row).filter(|_| is_needed(row))?.id;
-                    Some((*address, Route { node, service: Some(row.service), dns_names: Vec::new() }))
+                    Some((
+                        *address,
+                        Route {
+                            node,
+                            service: Some(row.service),
+                            dns_names: Vec::new(),
+                            primary: row.primary,
+                        },
+                    ))
                 };
                 let mut routes = section.tasks.iter().filter_map(route).collect();
                 names::add_dns_names(&self.nodes, section, local_node, &mut routes);

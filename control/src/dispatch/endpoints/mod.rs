@@ -19,8 +19,8 @@ pub use delta::{
     required_parts,
 };
 pub use directory::{
-    DeltaMismatch, DirectoryPart, EndpointDirectory, GATEWAY_SERVICE_ID, NetworkAddress, NodeEntry, Section,
-    ServiceAccess, TaskEntry, TrafficState,
+    DeltaMismatch, DirectoryPart, EndpointDirectory, GATEWAY_SERVICE_ID, NetworkAddress, NodeEntry,
+    PrimaryAddress, Section, ServiceAccess, TaskEntry, TrafficState,
 };
 pub use names::{DiscoverySettings, NamedEntry};
 pub use pools::find_frontend;
@@ -80,6 +80,8 @@ pub struct Route {
     pub service: Option<ServiceId>,
     /// The DNS names of the task.
     pub dns_names: Vec<String>,
+    /// The task's address on another network, at which the members of this one reach it too.
+    pub primary: Option<PrimaryAddress>,
 }
 
 /// A service, as seen on one network. Its name resolves to `vip`, or to the backends if there is none;

@@ -46,7 +46,12 @@ fn each_gateway_has_an_address_where_a_service_has_routes() {
         assert_eq!(restored.address_owner(network, address), Some(Owner::Gateway(*node)));
         for other in [*node, home] {
             let table = endpoints::table_for_node(&testbed.state, other);
-            let expected = Route { node: *node, service: Some(GATEWAY_SERVICE_ID), dns_names: Vec::new() };
+            let expected = Route {
+                node: *node,
+                service: Some(GATEWAY_SERVICE_ID),
+                dns_names: Vec::new(),
+                primary: None,
+            };
             assert_eq!(table.networks[&network].routes[&address], expected);
         }
     }

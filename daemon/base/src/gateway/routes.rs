@@ -102,7 +102,8 @@ impl Routes {
 
 /// The addresses of this node's gateway, by VNI.
 fn gateway_addresses(table: &EndpointTable, local_node: NodeId) -> BTreeMap<u32, Ipv4Addr> {
-    let local_route = Route { node: local_node, service: Some(GATEWAY_SERVICE_ID), dns_names: Vec::new() };
+    let local_route =
+        Route { node: local_node, service: Some(GATEWAY_SERVICE_ID), dns_names: Vec::new(), primary: None };
     let address_in_network = |network: &NetworkTable| {
         let (address, _) = network.routes.iter().find(|(_, route)| **route == local_route)?;
         Some((network.network.vni, *address))

@@ -3,6 +3,7 @@
 use super::workloads::Running;
 use super::*;
 use rswarm_control::dispatch::assignment::{self, AssignedTask};
+use rswarm_control::dispatch::endpoints;
 use rswarm_control::ids::TaskId;
 
 const LINKED: &str =
@@ -90,4 +91,24 @@ fn new_pods_follow_their_tag_unless_a_rollback_has_pinned_it() {
     running.pass(10);
     let task = running.newest_assigned();
     assert!(task.spec.containers[0].options.follows_tag && !task.may_follow_tags);
+}
+
+#[test]
+fn a_pods_address_is_offered_on_its_other_networks_only_if_it_is_from_the_clusters_pools() {
+    let mut running = Running::new(&deployment("web", PLAIN));
+    let pod = running.live().remove(0);
+    let [(_, own), (shared, other)] = pod.addresses[..] else { panic!("{:?}", pod.addresses) };
+    let offered = |state: &State| {
+        let table = endpoints::table_for_node(state, pod.node.unwrap());
+        table.networks[&shared].routes[&other].primary.map(|primary| primary.address)
+    };
+    assert_eq!(offered(&running.cluster.state), Some(own));
+
+    let before = running.cluster.state.clone();
+    let mut settings = before.cluster().unwrap().settings.clone();
+    settings.address_pools = vec!["172.24.0.0/14".parse().unwrap()];
+    running.cluster.send(Request::UpdateSettings { version: None, settings });
+    assert_eq!(offered(&running.cluster.state), None);
+    let deltas = endpoints::deltas_between(&before, &running.cluster.state);
+    assert!(deltas.contains_key(&endpoints::DirectoryPart::Network(shared)));
 }

@@ -4,7 +4,7 @@ use super::super::{
     AttachRequest, Error, NETWORKS_DIR, PendingAttachment, SANDBOXES_DIR, file_names, local,
     network_netns_path, sandbox_netns_path,
 };
-use super::{AttachedSandbox, FIREWALL_CLEANUP_TIMEOUT, FIREWALL_TIMEOUT, Reconciler};
+use super::{AttachedSandbox, FIREWALL_CLEANUP_TIMEOUT, FIREWALL_TIMEOUT, Reconciler, routes};
 use crate::{
     network::{self, Attachment, Sandbox, Spec, Uplink},
     table::NetworkId,
@@ -154,7 +154,9 @@ impl Reconciler {
             };
             let _ = dns_ready.send(open.await);
         });
-        self.sandboxes.insert(name, AttachedSandbox { networks, dns, dns_startup });
+        self.sandboxes
+            .insert(name, AttachedSandbox { networks, routes: Default::default(), dns, dns_startup });
+        self.update_routes(routes::Scope::Changed).await;
         Ok(PendingAttachment { netns: pin, sandbox: attached, dns_ready: served })
     }
 

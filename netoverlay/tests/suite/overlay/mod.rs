@@ -6,6 +6,7 @@ mod firewalls;
 mod gateways;
 mod local;
 mod persistence;
+mod primary_addresses;
 mod published;
 mod unresponsive;
 

@@ -249,11 +249,9 @@ fn endpoints_that_change_all_the_time_leave_no_stale_backend_and_nothing_else() 
         let others = |round: u64| {
             let address = |n: u64| Ipv4Addr::new(10, 50, 0, 110 + ((round + n) % 100) as u8);
             let endpoint = |n| Endpoint {
-                network: net(),
-                address: address(n),
-                node: id(1),
                 names: vec![format!("other.{}", round + n)],
                 service: Some("other".into()),
+                ..Endpoint::new(net(), address(n), id(1))
             };
             let service = Service {
                 name: "other".into(),
