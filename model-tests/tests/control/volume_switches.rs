@@ -6,7 +6,7 @@ use rswarm_control::report::dry_run::request_warnings;
 use rswarm_model_tests::world::{World, capacity, spec};
 use std::sync::Arc;
 
-/// A Compose project with services of the form `NAME:VOLUME:TARGET`.
+/// A Compose project with services of the form `NAME:SOURCE:TARGET`.
 fn project(services: &str) -> DeclaredSet {
     let declare = |text: &str| {
         let parts = Vec::from_iter(text.split(':'));
@@ -14,6 +14,16 @@ fn project(services: &str) -> DeclaredSet {
         let mut mount = Mount::anonymous(parts[2]);
         if let Mount::Volume { source, .. } = &mut mount {
             *source = parts[1].into();
+        }
+        if parts[1].starts_with('/') {
+            let (propagation, scope) = Default::default();
+            mount = Mount::Bind {
+                source: parts[1].into(),
+                target: parts[2].into(),
+                read_only: false,
+                propagation,
+                scope,
+            };
         }
         Arc::make_mut(&mut spec.task).containers[0].mounts.push(mount);
         DeclaredService { spec, fields: ["mounts".to_owned()].into(), networks: Vec::new() }
@@ -48,6 +58,9 @@ fn a_plan_warns_of_data_that_is_left_behind() {
         ("db:old:/d", "db:new:/other", "wrote to /d earlier remain in volume old; to keep"),
         ("db:shop_path.data:/d", "db:new:/d", "copy it with"),
         ("db:old:/d", "db:shop_path.data:/d", "copy it with"),
+        ("db:/srv/old:/d", "db:new:/d", "remain in the host's /srv/old; to keep"),
+        ("db:old:/d", "db:/srv/new:/d", "remain in volume old"),
+        ("db:/srv/old:/d", "db:/srv/old:/d", ""),
         ("db:old:/d", "db:old:/other", ""),
         ("db::/d", "db::/d", ""),
         ("db:old:/d", "db:old:/d/", ""),

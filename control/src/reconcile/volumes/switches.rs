@@ -88,6 +88,7 @@ impl Source<'_> {
 impl fmt::Display for Source<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::Named(path) if path.starts_with('/') => write!(f, "the host's {path}"),
             Self::Named(name) => write!(f, "volume {name}"),
             Self::Anonymous => f.write_str("an anonymous volume"),
         }
@@ -157,10 +158,12 @@ fn is_compose(declaration: &Option<Declaration>) -> bool {
 }
 
 fn mounts_named(spec: &ServiceSpec, source: Source<'_>) -> bool {
-    spec.task.volumes().any(|name| Source::Named(name) == source)
+    let binds =
+        spec.task.mounts().filter_map(|mount| mount.writable_data_path().or(mount.read_only_data_path()));
+    spec.task.volumes().chain(binds).any(|name| Source::Named(name) == source)
 }
 
-/// The volumes whose files exist only on the task's node, with their mount paths.
+/// The volumes and writable host paths whose files exist only on the task's node, with their mount paths.
 fn local_volumes(service: &ServiceSpec) -> impl Iterator<Item = (Source<'_>, &str)> {
     service.task.mounts().filter_map(|mount| match mount {
         Mount::Volume { source, spec, read_only: false, upload: None, .. }
@@ -168,6 +171,6 @@ fn local_volumes(service: &ServiceSpec) -> impl Iterator<Item = (Source<'_>, &st
         {
             Some((Source::Anonymous, mount.target()))
         }
-        _ => Some((Source::Named(mount.local_volume_name()?), mount.target())),
+        _ => Some((Source::Named(mount.local_volume_name().or(mount.writable_data_path())?), mount.target())),
     })
 }

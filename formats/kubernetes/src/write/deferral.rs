@@ -1,4 +1,5 @@
-//! Delays the rollout of changed ConfigMaps and Secrets, but never a change of who can reach a workload.
+//! Delays the rollout of changed ConfigMaps and Secrets, but never a change of who can reach a workload, or of where its
+//! next pod writes.
 
 use super::affected::Translations;
 use super::{Planner, key_of, stored};
@@ -26,16 +27,17 @@ impl Planner<'_> {
         self.plan.deferred.contains(namespace)
     }
 
-    /// Whether the write allows a deferral, which would hold back no new ports, routes or allow lists.
+    /// Whether the write allows a deferral, which would hold back no new ports, routes, allow lists or volumes.
     pub(super) fn may_defer(
         &self,
         namespace: &str,
         previous: &Translations<'_, '_>,
         workloads: &[Workload<'_>],
     ) -> bool {
-        let keeps_endpoint = |workload: &Workload<'_>| {
-            let previous = previous.get(&workload.service.spec.name);
-            previous.is_none_or(|previous| previous.service.spec.endpoint == workload.service.spec.endpoint)
+        let can_wait = |workload: &Workload<'_>| {
+            let new = &workload.service.spec;
+            let old = previous.get(&new.name).map(|previous| &previous.service.spec);
+            old.is_none_or(|old| old.endpoint == new.endpoint && old.task.mounts().eq(new.task.mounts()))
         };
         let mut held_back =
             workloads.iter().filter(|workload| !self.submitted.contains(&workload.object.key()));
@@ -46,7 +48,7 @@ impl Planner<'_> {
 
         self.write.may_defer
             && keeps_frontends
-            && held_back.all(keeps_endpoint)
+            && held_back.all(can_wait)
             && !self.has_inherited_deferral(namespace)
     }
 
