@@ -90,7 +90,7 @@ job_ended() { await job/job '{.status.conditions[*].type}' '.*(Complete|Failed).
 # `cron SCHEDULE [FIELDS]`
 cron() { apply <<<"#
 {apiVersion: batch/v1, kind: CronJob, metadata: {name: cron},
- spec: {schedule: '$1', jobTemplate: {spec: {template: {spec: {$(spec 'echo ran' '' 'restartPolicy: Never')}}}}, ${2:-}}}"; }
+ spec: {schedule: '$1', jobTemplate: {metadata: {labels: {report: daily}}, spec: {template: {spec: {$(spec 'echo ran' '' 'restartPolicy: Never')}}}}, ${2:-}}}"; }
 
 # `object VERSION KIND NAME FIELDS`
 object() { apply <<<"#

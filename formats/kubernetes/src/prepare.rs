@@ -1,6 +1,8 @@
 //! Normalizes a submitted object for storage, and rejects it if it is invalid or unsupported.
 
 #[cfg(test)]
+mod effects;
+#[cfg(test)]
 mod tests;
 mod versions;
 
@@ -8,7 +10,7 @@ use crate::diagnostic::{Diagnostics, Severity};
 use crate::json::{object_mut, remove};
 use crate::object::Object;
 use crate::resource::{self, KindSupport, Resource, group_of};
-use crate::support::{Support, SupportTable, warned, whole};
+use crate::support::{Effect, Support, SupportTable, stored, warned, whole};
 use crate::{defaults, schema, translate, validate};
 use rswarm_control::util::spelling::typo_hint;
 use serde_json::Value;
@@ -27,10 +29,9 @@ pub enum FieldValidation {
 }
 
 const FIELDS: &[Support] = &[
-    whole(
-        "ObjectMeta",
-        "name generateName namespace labels annotations uid resourceVersion generation creationTimestamp",
-    ),
+    whole("ObjectMeta", "name generateName namespace labels annotations resourceVersion"),
+    stored("ObjectMeta", "uid generation creationTimestamp"),
+    stored("ObjectReference", "apiVersion kind fieldPath resourceVersion uid"),
     warned("ObjectMeta", "finalizers", "deleting an object does not wait for finalizers"),
     warned("ObjectMeta", "ownerReferences", "the object is not deleted with its owner"),
     whole("LabelSelector", "matchLabels matchExpressions"),
@@ -106,7 +107,7 @@ fn prepare_supported_kind(
     validate::check(object, old, diagnostics);
     match resource.handling {
         KindSupport::Ignored(reason) => diagnostics.warn(&object.root(), format!("has no effect: {reason}")),
-        _ => SUPPORT.check(resource.kind, &object.root(), diagnostics),
+        _ => SUPPORT.check(Effect::Applied, resource.kind, &object.root(), diagnostics),
     }
 }
 

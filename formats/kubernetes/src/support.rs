@@ -23,8 +23,10 @@ pub struct Support {
 pub enum Effect {
     /// The field is translated. Its nested fields need their own declarations.
     Applied,
-    /// The field is translated, including all nested fields.
+    /// The field is translated, including the nested fields that have no declaration.
     Whole,
+    /// The field only describes its object, and is stored for clients to read.
+    Stored,
     /// The field has no effect, and the client gets this warning.
     Warned(&'static str),
     /// The field has no effect. Its default, which Kubernetes fills in everywhere, gets no warning.
@@ -44,6 +46,10 @@ pub(crate) const fn applied(type_name: &'static str, fields: &'static str) -> Su
 
 pub(crate) const fn whole(type_name: &'static str, fields: &'static str) -> Support {
     Support { type_name, fields, effect: Effect::Whole }
+}
+
+pub(crate) const fn stored(type_name: &'static str, fields: &'static str) -> Support {
+    Support { type_name, fields, effect: Effect::Stored }
 }
 
 pub(crate) const fn warned(type_name: &'static str, fields: &'static str, reason: &'static str) -> Support {
@@ -76,20 +82,35 @@ impl SupportTable {
         Self(types)
     }
 
+    /// The effect of a field below one with the effect `parent`; `None` if it is not supported.
+    pub(crate) fn effect(&self, parent: Effect, type_name: &str, field: &str) -> Option<Effect> {
+        let is_common = matches!(field, "apiVersion" | "kind" | "metadata" | "spec")
+            && Resource::for_kind(type_name).is_some();
+        let declared = self.0.get(type_name).and_then(|fields| fields.get(field)).copied();
+        match declared {
+            None | Some(Effect::Applied) if parent == Effect::Whole => Some(Effect::Whole),
+            None => is_common.then_some(Effect::Applied),
+            Some(effect) => Some(effect),
+        }
+    }
+
     /// Reports the fields of a value that are not applied.
-    pub(crate) fn check(&self, type_name: &str, value: &Field<'_>, diagnostics: &mut Diagnostics) {
-        value.list().iter().for_each(|item| self.check(type_name, item, diagnostics));
+    pub(crate) fn check(
+        &self,
+        parent: Effect,
+        type_name: &str,
+        value: &Field<'_>,
+        diagnostics: &mut Diagnostics,
+    ) {
+        value.list().iter().for_each(|item| self.check(parent, type_name, item, diagnostics));
         for (name, field) in value.map().into_iter().filter(|(_, field)| !is_empty(field)) {
-            let is_common = matches!(name, "apiVersion" | "kind" | "metadata" | "spec")
-                && Resource::for_kind(type_name).is_some();
-            let declared = self.0.get(type_name).and_then(|fields| fields.get(name)).copied();
-            match declared.or(is_common.then_some(Effect::Applied)) {
-                Some(Effect::Applied) => {
+            match self.effect(parent, type_name, name) {
+                Some(effect @ (Effect::Applied | Effect::Whole)) => {
                     if let Some(inner) = schema::field_type(type_name, name) {
-                        self.check(inner, &field, diagnostics);
+                        self.check(effect, inner, &field, diagnostics);
                     }
                 }
-                Some(Effect::Whole) => {}
+                Some(Effect::Stored) => {}
                 Some(Effect::WarnedUnless { default, .. }) if field.value == default => {}
                 Some(Effect::Warned(reason) | Effect::WarnedUnless { reason, .. }) => {
                     diagnostics.warn(&field, reason)

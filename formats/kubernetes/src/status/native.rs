@@ -1,6 +1,7 @@
 //! Shows services and cron jobs that have no manifest as workloads. Environment variables and mounts are left out.
 
 use super::meta::{self, byte_quantity, cpu_quantity, without_nulls};
+use crate::json::Json as _;
 use crate::object::Object;
 use crate::translate;
 use rswarm_control::Timestamp;
@@ -68,6 +69,11 @@ pub(super) fn workload(state: &State, service: &Service) -> Object {
         let stored = manifest_of(state, &["CronJob"], &job.name).map(|it| meta::stored(state, it));
         if let Some(owner) = stored.or_else(|| cron_job(state, job)) {
             meta::set_controller(&mut object, &owner);
+            for map in ["labels", "annotations"] {
+                for (key, value) in owner.at("spec.jobTemplate.metadata").value[map].entries() {
+                    meta::set(&mut object, &format!("metadata.{map}"), key, value.clone());
+                }
+            }
         }
     }
     object

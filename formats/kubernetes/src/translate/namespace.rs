@@ -6,7 +6,7 @@ use crate::json::Json;
 use crate::object::{Field, Object};
 use crate::quantity;
 use crate::quota::{QuotaMetric, native_resource};
-use crate::support::{Support, applied, rejected, warned, whole};
+use crate::support::{Support, applied, rejected, stored, warned, whole};
 use rswarm_control::model::{AccessRole, Namespace, Resources};
 use std::collections::BTreeMap;
 
@@ -21,6 +21,8 @@ pub(super) const FIELDS: &[Support] = &[
     applied("LimitRangeSpec", "limits"),
     applied("LimitRangeItem", "type min max default defaultRequest"),
     whole("RoleBinding", "subjects roleRef"),
+    stored("RoleRef", "apiGroup"),
+    stored("Subject", "apiGroup"),
 ];
 
 /// The quotas, container limits and roles that a namespace's Kubernetes objects declare.

@@ -6,7 +6,7 @@ use crate::diagnostic::Diagnostics;
 use crate::json::Json;
 use crate::names::service_name;
 use crate::object::Field;
-use crate::support::{Support, applied, warned, whole};
+use crate::support::{Support, applied, stored, warned, whole};
 use rswarm_control::model::{
     Affinity, AffinityRule, Constraint, ConstraintKey, ConstraintOp, PRIORITY_CRITICAL, PRIORITY_DEFAULT,
     PRIORITY_MAX, Placement, PlacementPreference, SkewLimit, Toleration,
@@ -32,7 +32,8 @@ pub(super) const FIELDS: &[Support] = &[
         "matchLabelKeys nodeAffinityPolicy nodeTaintsPolicy",
         "all of the workload's pods are spread over its eligible nodes",
     ),
-    applied("PriorityClass", "value description globalDefault preemptionPolicy"),
+    applied("PriorityClass", "value globalDefault preemptionPolicy"),
+    stored("PriorityClass", "description"),
 ];
 
 const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";

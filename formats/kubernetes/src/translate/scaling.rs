@@ -6,7 +6,7 @@ use crate::diagnostic::Diagnostics;
 use crate::json::Json;
 use crate::object::Field;
 use crate::quantity::{self, number_or_percentage};
-use crate::support::{Support, applied, warned, whole};
+use crate::support::{Support, applied, stored, warned, whole};
 use rswarm_control::level;
 use rswarm_control::model::{AutoscalePolicy, ServiceSpec};
 use serde_json::Value;
@@ -14,6 +14,7 @@ use std::time::Duration;
 
 pub(super) const FIELDS: &[Support] = &[
     whole("HorizontalPodAutoscalerSpec", "scaleTargetRef minReplicas maxReplicas metrics"),
+    stored("CrossVersionObjectReference", "apiVersion"),
     applied("HorizontalPodAutoscalerSpec", "behavior"),
     applied("HorizontalPodAutoscalerBehavior", "scaleDown"),
     warned(

@@ -7,11 +7,11 @@ use crate::names::revision_hash;
 use crate::names::{TEMPLATE_HASH_LABEL, service_name};
 use crate::object::{Field, Object};
 use crate::quantity::number_or_percentage;
-use crate::support::{Support, applied, rejected, whole};
+use crate::support::{Support, applied, rejected, stored, warned, warned_unless, whole};
 use rswarm_control::admission::field_names;
 use rswarm_control::model::{
-    ContainerSpec, CronJob, CronSpec, DeclaredService, FailureAction, Mode, Overlap, RestartCondition,
-    RestartPolicy, Schedule, ServiceSpec, SlotOrdering, UpdateConfig, UpdateOrder, qualify,
+    ContainerSpec, CronJob, CronSpec, DeclaredService, FailureAction, Manifest, Mode, Overlap,
+    RestartCondition, RestartPolicy, Schedule, ServiceSpec, SlotOrdering, UpdateConfig, UpdateOrder, qualify,
 };
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,8 +37,17 @@ pub(super) const FIELDS: &[Support] = &[
         "StatefulSetSpec",
         "updateStrategy ordinals minReadySeconds revisionHistoryLimit persistentVolumeClaimRetentionPolicy",
     ),
+    warned("RollingUpdateStatefulSetStrategy", "maxUnavailable", "pods are updated one at a time"),
     applied("JobSpec", "template completions parallelism backoffLimit activeDeadlineSeconds completionMode"),
-    applied("JobSpec", "selector manualSelector podReplacementPolicy ttlSecondsAfterFinished"),
+    applied("JobSpec", "ttlSecondsAfterFinished"),
+    stored("JobSpec", "selector"),
+    warned("JobSpec", "manualSelector", "a Job has only the pods that it has created"),
+    warned_unless(
+        "JobSpec",
+        "podReplacementPolicy",
+        "TerminatingOrFailed",
+        "a replacement may start while its pod is terminating",
+    ),
     rejected("JobSpec", "suspend", "a Job starts at once; create it when it should run"),
     applied("JobTemplateSpec", "metadata spec"),
     applied("CronJobSpec", "schedule timeZone jobTemplate concurrencyPolicy startingDeadlineSeconds suspend"),
@@ -113,6 +122,11 @@ pub(super) fn finish(context: &Context<'_>, workload: &mut Workload<'_>, diagnos
             &object.at("spec.paused"),
             "a new Deployment cannot be paused; create it with `replicas: 0`",
         );
+    }
+    let history_limit = object.at("spec.revisionHistoryLimit");
+    if history_limit.integer() > Some(Manifest::HISTORY_MAX) {
+        diagnostics
+            .warn(&history_limit, format!("at most {} earlier templates are kept", Manifest::HISTORY_MAX));
     }
     if object.kind() == "CronJob" {
         *cron = Some(cron_spec(&object.at("spec"), diagnostics));

@@ -3,6 +3,9 @@
 mod relations;
 mod values;
 
+#[cfg(test)]
+pub(crate) use values::allowed_values;
+
 use crate::diagnostic::Diagnostics;
 use crate::json::{Json, items_mut, remove};
 use crate::object::{Field, Object};

@@ -87,7 +87,7 @@ pub(super) fn check(type_name: &str, name: &str, field: &Field<'_>, diagnostics:
     diagnostics.error(field, format!("invalid value: {problem}"));
 }
 
-fn allowed_values(type_name: &str, field: &str) -> Option<&'static str> {
+pub(crate) fn allowed_values(type_name: &str, field: &str) -> Option<&'static str> {
     Some(match (type_name, field) {
         (_, "imagePullPolicy") => "Always IfNotPresent Never",
         (_, "restartPolicy") if type_name != "ContainerResizePolicy" => "Always OnFailure Never",
@@ -103,8 +103,28 @@ fn allowed_values(type_name: &str, field: &str) -> Option<&'static str> {
         (_, "sessionAffinity") => "None ClientIP",
         (_, "externalTrafficPolicy" | "internalTrafficPolicy") => "Cluster Local",
         (_, "whenUnsatisfiable") => "DoNotSchedule ScheduleAnyway",
+        (_, "podReplacementPolicy") => "TerminatingOrFailed Failed",
+        (_, "fsGroupChangePolicy") => "OnRootMismatch Always",
+        (_, "supplementalGroupsPolicy") => "Merge Strict",
+        (_, "procMount") => "Default Unmasked",
+        (_, "mountPropagation") => "None HostToContainer Bidirectional",
+        (_, "recursiveReadOnly") => "Disabled IfPossible Enabled",
+        (_, "volumeMode") => "Filesystem Block",
+        (_, "persistentVolumeReclaimPolicy") => "Retain Delete Recycle",
+        (_, "selectPolicy") => "Max Min Disabled",
+        (_, "ipFamilies") => "IPv4 IPv6",
+        (_, "ipFamilyPolicy") => "SingleStack PreferDualStack RequireDualStack",
+        (_, "addressType") => "IPv4 IPv6 FQDN",
         (_, "whenDeleted" | "whenScaled") => "Retain Delete",
         ("ContainerPort" | "ServicePort" | "NetworkPolicyPort", "protocol") => "TCP UDP SCTP",
+        ("HostPathVolumeSource", "type") => {
+            "DirectoryOrCreate Directory FileOrCreate File Socket CharDevice BlockDevice"
+        }
+        ("SeccompProfile" | "AppArmorProfile", "type") => "RuntimeDefault Unconfined Localhost",
+        ("MetricSpec", "type") => "Resource ContainerResource Pods Object External",
+        ("MetricTarget", "type") => "Utilization AverageValue Value",
+        ("HTTPPathMatch", "type") => "PathPrefix Exact RegularExpression",
+        ("HTTPPathModifier", "type") => "ReplacePrefixMatch ReplaceFullPath",
         ("HTTPGetAction", "scheme") => "HTTP HTTPS",
         ("ServiceSpec", "type") => "ClusterIP NodePort LoadBalancer ExternalName",
         ("DeploymentStrategy", "type") => "RollingUpdate Recreate",

@@ -86,10 +86,6 @@ impl Planner<'_> {
         if !self.submitted.contains(&volume.key()) {
             return;
         }
-        let policy = volume.at("spec.persistentVolumeReclaimPolicy");
-        if *policy != "Retain" {
-            self.plan.diagnostics.warn(&policy, "the files of a PersistentVolume are always retained");
-        }
         let holder = self.bound_claim_name(volume);
         let old = self.stored(&volume.key()).map(|it| stored::parse(it));
         let key = ObjectKey {

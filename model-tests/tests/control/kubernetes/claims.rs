@@ -206,6 +206,30 @@ fn a_claim_keeps_the_smallest_volume_that_satisfied_it() {
 }
 
 #[test]
+fn a_claim_binds_only_a_volume_of_its_class_with_its_labels_and_access_modes() {
+    let is_bound = |claim: String, volume: String| {
+        let cluster = Cluster::with_data(api(&(volume + &claim)), &[]);
+        cluster.column(CLAIM, "spec.volumeName") == "a"
+    };
+    let plain = || volume("a", "1Gi");
+    assert!(is_bound(claim(""), plain()));
+    assert!(!is_bound(claim("storageClassName: fast"), plain()));
+    assert!(is_bound(
+        claim("storageClassName: fast"),
+        plain().replace("capacity", "storageClassName: fast, capacity")
+    ));
+    let selective = || claim("selector: {matchLabels: {disk: fast}}");
+    assert!(!is_bound(selective(), plain()));
+    assert!(is_bound(selective(), plain().replace("name: a", "name: a, labels: {disk: fast}")));
+
+    let modes = ["ReadWriteOnce", "ReadOnlyMany", "ReadWriteMany", "ReadWriteOncePod"];
+    for (wanted, offered) in modes.into_iter().flat_map(|wanted| modes.map(|offered| (wanted, offered))) {
+        let bound = is_bound(claim("").replace(modes[0], wanted), plain().replace(modes[0], offered));
+        assert_eq!(bound, wanted == offered, "{wanted}, {offered}");
+    }
+}
+
+#[test]
 fn a_new_volume_is_bound_only_if_the_next_pod_would_mount_it() {
     for (is_paused, expected) in [(false, "/srv/a"), (true, "data")] {
         let idle = database().replace("replicas: 2", "replicas: 0");

@@ -184,3 +184,34 @@ fn a_deletion_that_names_a_stack_spares_the_objects_of_others() {
     cluster.write(delete_from("shop"));
     assert_eq!(cluster.column("ConfigMap", "metadata.name"), "");
 }
+
+#[test]
+fn a_pending_load_balancer_gets_a_node_port_unless_it_declines() {
+    for allocates in [true, false] {
+        let spec = format!(
+            "type: LoadBalancer, allocateLoadBalancerNodePorts: {allocates}, selector: {{app: web}}, ports: [{{port: 80}}]"
+        );
+        let mut cluster = Cluster::new();
+        cluster.write(api(&object("v1", "Namespace", "shop", "spec: {}")));
+        cluster
+            .write(Write { namespace: "shop".into(), ..api(&(deployment("web", PLAIN) + &service(&spec))) });
+        assert_eq!(cluster.service("shop/web").spec.endpoint.ports.len(), usize::from(allocates));
+    }
+}
+
+#[test]
+fn a_workload_keeps_as_many_earlier_templates_as_its_limit_says() {
+    for kind in ["Deployment", "StatefulSet", "DaemonSet"] {
+        let mut cluster = Cluster::new();
+        let workload = |limit: u32, version: u32| {
+            let yaml = deployment("web", &PLAIN.replace("private", &format!("v{version}")))
+                .replace("Deployment", kind);
+            api(&yaml.replace("replicas: 2", &format!("revisionHistoryLimit: {limit}")))
+        };
+        (0..6).for_each(|version| assert!(cluster.write(workload(3, version))));
+        let kept = cluster.state.manifest("default", kind, "web").unwrap().revisions.iter();
+        // The first template stays too, because no other has rolled out.
+        assert_eq!(Vec::from_iter(kept.map(|revision| revision.number)), [1, 3, 4, 5, 6], "{kind}");
+        assert!(cluster.diagnostics(workload(11, 6)).contains("at most 10"), "{kind}");
+    }
+}

@@ -15,6 +15,7 @@ pub const CLAIMS: &[Claim] = claims![
     files_can_be_mounted_over_dangling_symlinks,
     an_image_may_have_a_hundred_layers,
     monitoring_agents_can_mount_host_files,
+    a_read_only_mount_covers_the_mounts_below_it,
     mounts_propagate_as_requested,
     files_are_copied_out_of_running_and_exited_containers,
     files_are_copied_into_a_container_and_nowhere_else,
@@ -161,6 +162,20 @@ fn monitoring_agents_can_mount_host_files(bench: &mut Bench) {
     let output = bench.succeeds(request);
     assert!(output.contains("/sys/kernel/uevent_seqnum read ok\n"), "{output}");
     assert!(output.contains("/proc/uptime read ok\n/proc/uptime write EROFS\n"), "{output}");
+}
+
+fn a_read_only_mount_covers_the_mounts_below_it(bench: &mut Bench) {
+    use nix::mount::{MntFlags, MsFlags, mount, umount2};
+    let source = bench.directory.path().join("outer");
+    let below = source.join("below");
+    fs::create_dir_all(&below).unwrap();
+    mount(Some("tmpfs"), &below, Some("tmpfs"), MsFlags::empty(), None::<&str>).unwrap();
+    fs::write(below.join("file"), "text").unwrap();
+    let mut request = bench.request(&["open", "/mnt/below/file"]);
+    request.mounts = vec![Mount::Bind { source, target: "/mnt".into(), readonly: true }];
+    let (_, output) = bench.run(request);
+    umount2(&below, MntFlags::MNT_DETACH).unwrap();
+    assert!(output.contains("/mnt/below/file read ok\n/mnt/below/file write EROFS\n"), "{output}");
 }
 
 fn mounts_propagate_as_requested(bench: &mut Bench) {

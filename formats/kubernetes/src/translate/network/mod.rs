@@ -21,11 +21,14 @@ pub(crate) use service::{FORMER_SELECTOR, protocol, selects, target_port};
 
 use super::context::{Content, Context, Workload};
 use crate::diagnostic::Diagnostics;
-use crate::support::{Support, applied, rejected, warned, whole};
+use crate::support::{Support, applied, rejected, stored, warned, warned_unless, whole};
+
+const NO_HOST_RECORDS: &str = "only the Service's own name resolves to this address";
 
 pub(crate) const FIELDS: &[Support] = &[
     applied("Service", "spec"),
-    applied("ServiceSpec", "type selector ports clusterIP clusterIPs externalName publishNotReadyAddresses"),
+    applied("ServiceSpec", "type selector ports clusterIP externalName publishNotReadyAddresses"),
+    stored("ServiceSpec", "clusterIPs"),
     applied(
         "ServiceSpec",
         "sessionAffinity ipFamilies ipFamilyPolicy internalTrafficPolicy externalTrafficPolicy",
@@ -41,7 +44,16 @@ pub(crate) const FIELDS: &[Support] = &[
     applied("ServicePort", "name protocol appProtocol port targetPort nodePort"),
     whole("Endpoints", "subsets"),
     whole("EndpointSlice", "addressType endpoints ports"),
-    whole("Lease", "spec"),
+    stored("EndpointSubset", "notReadyAddresses"),
+    stored("EndpointAddress", "nodeName targetRef"),
+    warned("EndpointAddress", "hostname", NO_HOST_RECORDS),
+    stored("Endpoint", "nodeName zone targetRef hints deprecatedTopology"),
+    warned("Endpoint", "hostname", NO_HOST_RECORDS),
+    stored("EndpointConditions", "serving"),
+    warned("EndpointConditions", "terminating", "only `ready` decides whether an address is used"),
+    stored("EndpointPort", "appProtocol"),
+    stored("EndpointPortV1", "appProtocol"),
+    stored("Lease", "spec"),
     applied("Ingress", "spec"),
     applied("IngressSpec", "ingressClassName defaultBackend rules"),
     whole("IngressSpec", "tls"),
@@ -51,6 +63,15 @@ pub(crate) const FIELDS: &[Support] = &[
     whole("IngressBackend", "service"),
     rejected("IngressBackend", "resource", "only Service backends are supported; use `service`"),
     whole("HTTPRoute", "spec"),
+    stored("HTTPRouteRule", "name"),
+    warned_unless(
+        "ParentReference",
+        "group",
+        "gateway.networking.k8s.io",
+        "the parent is taken for a Gateway",
+    ),
+    warned_unless("HTTPBackendRef", "group", "core", "the backend is taken for an ordinary Service"),
+    rejected("HTTPPathModifier", "replaceFullPath", "only a prefix can be replaced, and only with `/`"),
     applied("NetworkPolicy", "spec"),
     applied("NetworkPolicySpec", "policyTypes"),
     whole("NetworkPolicySpec", "podSelector ingress egress"),

@@ -15,10 +15,7 @@ impl PodTranslator<'_> {
         mount: &Field<'_>,
         container: &mut ContainerSpec,
     ) {
-        if volume["hostPath"]["type"] == "FileOrCreate" {
-            self.diagnostics
-                .warn(&volume.at("hostPath.type"), "the file is not created; it must exist on the node");
-        }
+        check_host_path(volume, self.diagnostics);
         self.add_mount(String::new(), volume, mount, false, container);
     }
 
@@ -59,6 +56,7 @@ impl PodTranslator<'_> {
         }
         let volume = bound_volume(self.context, claim, reference, self.diagnostics);
         if let Some(volume) = volume {
+            check_host_path(&volume.at("spec"), self.diagnostics);
             let terms = volume.at("spec.nodeAffinity.required.nodeSelectorTerms");
             match terms
                 .list()
@@ -113,6 +111,15 @@ fn bound_volume<'a>(
         );
     }
     volume
+}
+
+fn check_host_path(storage: &Field<'_>, diagnostics: &mut Diagnostics) {
+    let kind = storage.at("hostPath.type");
+    match kind.text() {
+        "" | "DirectoryOrCreate" => {}
+        "FileOrCreate" => diagnostics.warn(&kind, "the file is not created; it must exist on the node"),
+        _ => diagnostics.warn(&kind, "the path must exist on the node, but its type is not checked"),
+    }
 }
 
 fn host_path(storage: &Value) -> Option<String> {

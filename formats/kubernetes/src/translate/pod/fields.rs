@@ -1,6 +1,6 @@
 //! The supported fields of pods, and of the objects that they refer to.
 
-use crate::support::{Support, applied, rejected, warned, warned_unless, whole};
+use crate::support::{Support, applied, rejected, stored, warned, warned_unless, whole};
 
 const DRIVERS: &str = "awsElasticBlockStore azureDisk azureFile cephfs cinder csi fc flexVolume flocker \
     gcePersistentDisk glusterfs iscsi photonPersistentDisk portworxVolume quobyte rbd scaleIO storageos vsphereVolume";
@@ -36,11 +36,13 @@ pub(crate) const FIELDS: &[Support] = &[
     rejected("Container", "volumeDevices", "volumes are file systems; use volumeMounts"),
     applied("EnvVar", "name value valueFrom"),
     whole("EnvVarSource", "fieldRef resourceFieldRef configMapKeyRef secretKeyRef"),
+    stored("ObjectFieldSelector", "apiVersion"),
     whole("ResourceRequirements", "limits requests"),
     whole("Probe", "exec httpGet tcpSocket grpc"),
     applied("Probe", "initialDelaySeconds periodSeconds timeoutSeconds successThreshold failureThreshold"),
     warned("Probe", "terminationGracePeriodSeconds", "the pod's grace period applies"),
-    applied("PodSecurityContext", "runAsUser runAsGroup runAsNonRoot fsGroup fsGroupChangePolicy"),
+    applied("PodSecurityContext", "runAsUser runAsGroup runAsNonRoot fsGroup"),
+    warned("PodSecurityContext", "fsGroupChangePolicy", "only a volume without files is given the group"),
     applied("PodSecurityContext", "supplementalGroups supplementalGroupsPolicy"),
     whole("PodSecurityContext", "sysctls seccompProfile appArmorProfile seLinuxOptions"),
     warned("PodSecurityContext", "windowsOptions", "has no effect on Linux"),
@@ -58,7 +60,8 @@ pub(crate) const FIELDS: &[Support] = &[
     whole("VolumeProjection", "configMap secret downwardAPI"),
     warned("VolumeProjection", "serviceAccountToken", "pods get no token, so the file is missing"),
     applied("EphemeralVolumeSource", "volumeClaimTemplate"),
-    applied("PersistentVolumeClaimTemplate", "metadata spec"),
+    applied("PersistentVolumeClaimTemplate", "spec"),
+    stored("PersistentVolumeClaimTemplate", "metadata"),
     applied("PersistentVolumeClaim", "apiVersion kind metadata spec status"),
     whole("PersistentVolumeClaimSpec", "accessModes selector storageClassName volumeMode volumeName"),
     warned(
@@ -76,7 +79,15 @@ pub(crate) const FIELDS: &[Support] = &[
         "PersistentVolumeSpec",
         "hostPath local nfs mountOptions nodeAffinity claimRef capacity accessModes",
     ),
-    applied("PersistentVolumeSpec", "storageClassName volumeMode persistentVolumeReclaimPolicy"),
+    applied("PersistentVolumeSpec", "storageClassName"),
+    warned_unless("PersistentVolumeSpec", "volumeMode", "Filesystem", "the path is mounted as a directory"),
+    warned_unless(
+        "PersistentVolumeSpec",
+        "persistentVolumeReclaimPolicy",
+        "Retain",
+        "the files of a PersistentVolume are always retained",
+    ),
+    warned("LocalVolumeSource", "fsType", "nothing is formatted; the path must be a directory"),
     rejected("PersistentVolumeSpec", DRIVERS, NO_DRIVERS),
     whole("ConfigMap", "data binaryData immutable"),
     whole("Secret", "data stringData type immutable"),

@@ -78,6 +78,12 @@ impl PodTranslator<'_> {
                 "a pod on the host network uses the node's DNS servers, and cannot resolve Services",
             );
         }
+        if *policy == "Default" && !options.host_network {
+            self.diagnostics.warn(
+                &policy,
+                "ignored: the names of Services resolve before the node's DNS servers are asked",
+            );
+        }
         options.dns.servers =
             config.at("nameservers").list().iter().filter_map(|it| self.parse_address(it)).collect();
         if *policy != "None" && !options.dns.servers.is_empty() {
