@@ -178,6 +178,11 @@ impl Oracle {
                 unaffected.for_each(|record| record.rotated_secrets.clear());
                 self.forget_sibling_releases(service, 0);
                 self.record(service).forget_order_if_repeated(image);
+                // What has succeeded may be the release that is undone, and not an earlier one with the same image.
+                let version = self.record(service).version(image);
+                if version.is_redeployed {
+                    version.served = version.served.min(Served::Perhaps);
+                }
             }
             return;
         }

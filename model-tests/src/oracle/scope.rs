@@ -51,12 +51,12 @@ impl Oracle {
             let has_front = !self.previous.fronts.is_empty() || !snapshot.fronts.is_empty();
             let is_selected = has_front && self.selected_workloads.contains(&service);
             // So are its own Service and its NetworkPolicy, which can belong to a stack that it is not in.
-            let has_lost_object = self
+            let has_other_objects = self
                 .previous
                 .network_objects
-                .difference(&snapshot.network_objects)
+                .symmetric_difference(&snapshot.network_objects)
                 .any(|(_, name)| *name == service);
-            let is_rerouted = change == Change::Rerouted && (is_selected || has_lost_object);
+            let is_rerouted = change == Change::Rerouted && (is_selected || has_other_objects);
             let is_concerned = self.command.named.contains(&service) || has_new_config || is_rerouted;
             let holds = is_concerned && (reply.is_accepted() || is_partial);
             let verdict = if reply.is_accepted() { "accepted" } else { "refused" };

@@ -53,6 +53,9 @@ fn judge(state: &State, service: &Service, now: Timestamp) -> Finding {
     if !has_history || service.current_outcome() == RevisionOutcome::Served {
         return Finding::Open;
     }
+    if service.skips_run {
+        return Finding::Decided(RevisionOutcome::Served);
+    }
     if is_rolling_out {
         return if has_completed_run(state, service) {
             Finding::Decided(RevisionOutcome::Served)

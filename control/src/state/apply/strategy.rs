@@ -55,7 +55,7 @@ impl Transaction {
         for tried in old.spec.task.content_files() {
             let Some(stable_file) = stable.spec.task.matching_content_file(tried) else { continue };
             let Ok(mut content) = self.require_content(tried.content) else { continue };
-            let (number, current) = content.current_version();
+            let (_, current) = content.current_version();
             // Never reject a certificate: gateways already serve the new version, and the previous version may be about
             // to expire.
             if content.is_certificate() || !self.state.has_same_data(current.payload, tried.payload) {
@@ -68,16 +68,20 @@ impl Transaction {
             let declared = declared.filter(|it| (it.kind, &it.name) == (content.kind, &content.name));
             let declared = Vec::from_iter(declared.map(|it| it.payload));
             let newer = content.versions.values_mut().filter(|it| !it.rejected).skip(1).collect::<Vec<_>>();
+            let mut has_changed = false;
             for version in newer.into_iter().rev() {
                 let is_same = |other: &PayloadId| self.state.has_same_data(version.payload, *other);
                 let is_manual = !declared.iter().any(is_same);
-                if version.created_at < since || is_same(&stable_file.payload) || is_manual && !is_only_change
-                {
+                let stays = is_manual && !is_only_change;
+                // The value below a rotation would be current again if that were undone.
+                let is_passed = stays && version.rotated;
+                if stays && !is_passed || version.created_at < since || is_same(&stable_file.payload) {
                     break;
                 }
-                version.rejected = true;
+                version.rejected = !is_passed;
+                has_changed |= version.rejected;
             }
-            if content.current_version().0 != number {
+            if has_changed {
                 self.put_content(content);
             }
         }
