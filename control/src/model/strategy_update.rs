@@ -71,7 +71,21 @@ impl Service {
     fn returns_to_stable(&self) -> bool {
         let last_settled = self.previous.iter().rfind(|revision| revision.settled);
         let restores_last_settled = last_settled.is_some_and(|revision| revision.spec.task == self.spec.task);
-        self.stable().is_none() && (restores_last_settled || self.has_returned())
+        match self.stable() {
+            None => restores_last_settled || self.has_returned(),
+            Some(stable) => self.is_leaving_withdrawn(stable),
+        }
+    }
+
+    /// Whether a rollback from `stable` to a version that has served is under way, and has not failed.
+    fn is_leaving_withdrawn(&self, stable: StableRevision) -> bool {
+        let record = self.earlier_revision(stable.revision).and_then(|revision| revision.record);
+        let is_updating = self.update_status.as_ref().is_some_and(|status| !status.state.is_paused());
+        record.is_some_and(|record| record.withdrawn)
+            && is_updating
+            && self.active_canary().is_none()
+            && self.has_returned()
+            && self.has_served(self.current_record().version) == Some(true)
     }
 
     /// Whether the latest change of the tasks was a rollback.

@@ -165,8 +165,11 @@ fn judge_service(
     let is_waiting =
         service.is_waiting_for_dependencies() || super::gate::is_takeover_blocked(state, service);
     let is_one_shot = must_complete || service.spec.mode.is_job();
+    // A canary that was undone before the release, or before an update that now waits, is not what has ended it.
+    let is_aborted =
+        service.has_undone_canary() && service.version_since >= release.at && service.pending.is_none();
     let (verdict, reason) = match status.stage {
-        Stage::Superseded if service.has_undone_canary() => {
+        Stage::Superseded if is_aborted => {
             (Verdict::Aborted, format!("{name}: its canary was rolled back manually"))
         }
         Stage::Superseded => {
