@@ -322,7 +322,9 @@ impl Oracle {
         let is_toggle = is_of_service && target.served > Served::No;
 
         let is_stable = target.served > Served::No || record.before_canary == Some(to);
-        let has_kept_serving = old.has_canary && is_stable && record.answers.contains(&to);
+        let is_stopped_stable = record.was_stopped && record.before_canary == Some(to);
+        let has_kept_serving =
+            old.has_canary && is_stable && (record.answers.contains(&to) || is_stopped_stable);
         let candidates = record.versions.iter().filter(|(image, version)| {
             let is_in_history = is_of_service || version.is_from_stack;
             **image != from && version.served == Served::Yes && !version.is_withdrawn && is_in_history
@@ -330,7 +332,8 @@ impl Oracle {
         let best = candidates
             .max_by_key(|(_, version)| version.order)
             .map(|(image, version)| (*image, version.order));
-        record.rejected_secret = source.new_secret.filter(|_| source.is_aborted_canary);
+        record.rejected_secret =
+            source.new_secret.filter(|_| source.is_aborted_canary && source.served == Served::No);
         self.record_return(service, old, to);
 
         // A script that reacts to a failure with `rollout undo` does not ask for it (kubernetes-workloads.md).

@@ -139,7 +139,25 @@ pub(super) fn without_unserved_versions(state: &State, target: &Release) -> Rele
             manifest.clone_from(workload);
         }
     }
+    replace_blocked_templates(&releases, &mut sound);
     sound
+}
+
+/// A template that was written while its workload was blocked has never run. The one that ran instead takes its place.
+fn replace_blocked_templates(releases: &[&Arc<Release>], target: &mut Release) {
+    let services = target.set.services.iter().map(|declared| &declared.spec.name);
+    let blocked = services.filter_map(|name| {
+        let workload = target.workload_manifest(name).filter(|workload| !workload.blocked.is_empty())?;
+        let mut earlier = releases.iter().rev().filter(|earlier| earlier.number < target.number);
+        let (source, deployed) = earlier.find_map(|earlier| {
+            Some((earlier, earlier.workload_manifest(name).filter(|deployed| deployed.blocked.is_empty())?))
+        })?;
+        let template = |workload: &Manifest| workload.revisions.last().map(|revision| revision.hash.clone());
+        (template(workload) != template(deployed)).then(|| (name.clone(), source))
+    });
+    for (name, source) in blocked.collect::<Vec<_>>() {
+        replace_workload_manifest(target, source, &name);
+    }
 }
 
 /// The revisions of a service do not outlast its removal, so the releases that have named a version stand in for them.

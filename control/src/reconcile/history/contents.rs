@@ -66,8 +66,14 @@ pub(crate) fn overwritten_since(
     kind: ContentKind,
     name: &str,
 ) -> Option<PayloadId> {
-    let releases = state.releases_of(&target.set.owner).into_iter().rev();
-    let mut later = releases.take_while(|release| release.number > target.number);
+    // A service that was withdrawn from `target` brings the value of an earlier release, which `target` has overwritten.
+    let payload_in = |release: &Release| find(&release.set.contents, kind, name).map(|spec| spec.payload);
+    let releases = state.releases_of(&target.set.owner);
+    let source = releases
+        .iter()
+        .rfind(|release| release.number <= target.number && payload_in(release) == payload_in(target));
+    let since = source.map_or(target.number, |source| source.number);
+    let mut later = releases.into_iter().rev().take_while(|release| release.number > since);
     later.find_map(|release| find(&release.overwritten_contents, kind, name)).map(|spec| spec.payload)
 }
 
