@@ -130,11 +130,11 @@ async fn serve_docker_api_tls(port: Option<TlsPort>, daemon: PathBuf) {
 /// Serves the Docker and Kubernetes APIs on the connections that the daemon accepts at `api-addr`.
 async fn serve_http_apis_to_users(mut connections: mpsc::Receiver<DockerConnection>) {
     let clients = RemoteClients::default();
-    while let Some(DockerConnection { stream, access }) = connections.recv().await {
+    while let Some(DockerConnection { requests, responses, access }) = connections.recv().await {
         let clients = clients.clone();
         let daemon = Arc::new(DaemonAuthenticator(access));
         tokio::spawn(async move {
-            match rswarm_kube_api::detect_client(stream).await {
+            match rswarm_kube_api::detect_client(requests, responses).await {
                 Ok((true, stream)) => rswarm_kube_api::serve(stream, daemon).await,
                 Ok((false, stream)) => clients.serve(stream, daemon),
                 Err(error) => tracing::debug!(%error, "a client of api-addr sent no request"),

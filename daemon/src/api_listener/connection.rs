@@ -1,6 +1,7 @@
 //! Handles one TLS connection to `api-addr`. The decrypted traffic is relayed to the gRPC server or the Docker API, so
 //! that this module can close the connection at any time, even during a request.
 
+use super::pipe::{PipeWriter, pipe};
 use super::server_tls::ServerTls;
 use crate::membership::Daemon;
 use anyhow::{Context, Result};
@@ -19,6 +20,7 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
@@ -42,7 +44,9 @@ const BUFFER_BYTES: usize = 16 << 10;
 /// A Docker or Kubernetes client's connection. It is closed when the client loses a permission that its request may use.
 pub struct DockerConnection {
     /// Plaintext HTTP/1.1.
-    pub stream: UnixStream,
+    pub requests: UnixStream,
+    /// Takes the responses.
+    pub responses: PipeWriter,
     /// Authenticates the requests.
     pub access: RemoteAccess,
 }
@@ -156,19 +160,19 @@ impl Server {
         };
         let identity = self.identify_client(&stream, anonymous).await?;
         let access = RemoteAccess { daemon: self.daemon.clone(), identity, latest: watch::Sender::default() };
-        let mut inner = if is_grpc {
-            access.connect(access.identity.clone())?
-        } else {
-            let (local_end, remote_end) = UnixStream::pair()?;
+        let copy = async {
+            if is_grpc {
+                return relay(&mut stream, access.connect(access.identity.clone())?).await;
+            }
+            let (request_writer, requests) = UnixStream::pair()?;
+            let (response_reader, responses) = pipe();
             let sent =
-                self.docker.send(DockerConnection { stream: remote_end, access: access.clone() }).await;
+                self.docker.send(DockerConnection { requests, responses, access: access.clone() }).await;
             sent.ok().context("the Docker API is not running")?;
-            local_end
+            relay(&mut stream, tokio::io::join(response_reader, request_writer)).await
         };
-        let copy =
-            tokio::io::copy_bidirectional_with_sizes(&mut stream, &mut inner, BUFFER_BYTES, BUFFER_BYTES);
         tokio::select! {
-            copied = copy => Ok(copied.map(drop)?),
+            copied = copy => copied,
             () = access.wait_until_invalid(permit) => Ok(()),
         }
     }
@@ -225,6 +229,14 @@ impl Server {
         }
         Ok(identity)
     }
+}
+
+async fn relay(
+    client: &mut TlsStream<TcpStream>,
+    mut server: impl AsyncRead + AsyncWrite + Unpin,
+) -> Result<()> {
+    tokio::io::copy_bidirectional_with_sizes(client, &mut server, BUFFER_BYTES, BUFFER_BYTES).await?;
+    Ok(())
 }
 
 fn local_cluster(daemon: &Daemon) -> Result<Cluster, Status> {

@@ -2,9 +2,11 @@
 //! cluster's setting, the node's role and the root certificate while the daemon runs.
 
 mod connection;
+mod pipe;
 mod server_tls;
 
 pub use connection::{DockerConnection, RemoteAccess};
+pub use pipe::PipeWriter;
 
 use crate::member::Member;
 use crate::membership::Daemon;

@@ -11,9 +11,9 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// Reads the first request's headers. Returns whether the client wants the Kubernetes API, and a stream that replays
 /// the bytes already read.
 pub async fn detect_client(
-    stream: UnixStream,
+    mut reader: UnixStream,
+    writer: impl AsyncWrite + Unpin + Send + 'static,
 ) -> io::Result<(bool, impl AsyncRead + AsyncWrite + Unpin + Send + 'static)> {
-    let (mut reader, writer) = stream.into_split();
     let mut start = Vec::with_capacity(1_024);
     let is_complete = |start: &[u8]| {
         start.len() >= INSPECTED_BYTES_MAX
@@ -69,7 +69,8 @@ mod tests {
             let request = format!("GET {target} HTTP/1.1\r\nUser-Agent: {agent}\r\n\r\n");
             let (mut client, server) = UnixStream::pair().expect("a pair");
             client.write_all(request.as_bytes()).await.expect("it is open");
-            let (is_kubernetes, mut stream) = detect_client(server).await.expect("a request");
+            let (is_kubernetes, mut stream) =
+                detect_client(server, tokio::io::sink()).await.expect("a request");
             drop(client);
             let mut received = String::new();
             stream.read_to_string(&mut received).await.expect("it is readable");
