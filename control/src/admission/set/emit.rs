@@ -3,7 +3,7 @@
 use super::super::{Rejection, data_guard, handover, pending};
 use super::draft::{Draft, Entry, ServiceIntent};
 use crate::ids::ServiceId;
-use crate::model::{Declaration, Endpoint, PendingSpec, PublishedPort, Service, ServiceSpec};
+use crate::model::{Declaration, Endpoint, HttpRoute, PendingSpec, PublishedPort, Service, ServiceSpec};
 use crate::reconcile::allocator;
 use crate::state::{Change, Object, State, Transaction};
 use std::collections::BTreeSet;
@@ -108,6 +108,8 @@ impl<'a> Emitter<'a> {
         if self.is_gated(id) {
             if self.draft.options.is_edit {
                 self.update_endpoint(&old, intent)?;
+            } else if old.has_manifest() {
+                self.restrict_routes(&old, intent)?;
             }
             let next = pending::new_pending_spec(
                 self.draft.before,
@@ -150,13 +152,40 @@ impl<'a> Emitter<'a> {
         if intent.spec.endpoint == old.desired_spec().endpoint {
             return Ok(());
         }
-        let spec = Box::new(ServiceSpec { endpoint: intent.spec.endpoint.clone(), ..old.spec.clone() });
         let mut endpoint = Endpoint { vips: old.endpoint.vips.clone(), ..intent.endpoint.clone() };
+        let spec = ServiceSpec { endpoint: intent.spec.endpoint.clone(), ..old.spec.clone() };
         self.avoid_taken_ports(old.id, &spec, &mut endpoint.ports)?;
+        self.set_endpoint(old, spec, endpoint)
+    }
+
+    /// A workload's new routes that restrict access do not wait either. Their requests would meanwhile take an open route
+    /// that the same deployment gives to another workload or a pool.
+    fn restrict_routes(&mut self, old: &Service, intent: &ServiceIntent) -> Result<(), Rejection> {
+        let state = &self.transaction.state;
+        let is_restricted =
+            |route: &&HttpRoute| route.to_gateway_route().is_ok_and(|route| route.restricts_access());
+        let is_new = |route: &&HttpRoute| {
+            let mut served = state.services().flat_map(|service| &service.spec.endpoint.http);
+            served.all(|other| other.host_and_path() != route.host_and_path())
+        };
+        let mut spec = old.spec.clone();
+        for route in intent.spec.endpoint.http.iter().filter(is_restricted).filter(is_new) {
+            spec.endpoint.http.push(route.clone());
+            spec.endpoint.subsets.iter_mut().for_each(|subset| subset.route_targets.push(route.port));
+        }
+        if spec == old.spec { Ok(()) } else { self.set_endpoint(old, spec, old.endpoint.clone()) }
+    }
+
+    fn set_endpoint(
+        &mut self,
+        old: &Service,
+        spec: ServiceSpec,
+        endpoint: Endpoint,
+    ) -> Result<(), Rejection> {
         self.push(Change::UpdateService {
             service: old.id,
             version: old.meta.version,
-            spec,
+            spec: Box::new(spec),
             endpoint,
             author: String::new(),
             rollback: None,
