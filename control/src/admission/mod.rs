@@ -87,6 +87,7 @@ pub use profile::{LOG_BYTES_MIN, LOG_FILES_MAX, log_options, parse_log_size};
 pub use restore::{
     BootstrapNode, RESTORE_INDEX_OFFSET, RestoreMode, RestoredCluster, restore, restore_number_offset,
 };
+pub use restore_holds::resumption_warnings;
 pub(crate) use rollback::roll_back_failed_update;
 pub use rollback::service_rollback_warnings;
 pub use set::project::{ProjectAction, ProjectChange, stop_order};

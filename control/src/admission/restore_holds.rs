@@ -3,6 +3,7 @@
 use super::{AdmissionResult, BackupAction, RequestResult, backup};
 use crate::level;
 use crate::model::{Activity, BackupPolicy, GitSync, RestoreHolds};
+use crate::reconcile::scheduler::holds;
 use crate::state::{Change, State};
 use crate::time::{Timestamp, WallTime};
 
@@ -32,6 +33,12 @@ pub(super) fn resume_cluster(state: &State, now: WallTime) -> AdmissionResult {
         changes.extend(backup::apply_action(state, &policy.volume, &BackupAction::Resume, now)?.0);
     }
     Ok((changes, RequestResult::Done))
+}
+
+/// What a user is told who resumes the cluster in this state.
+pub fn resumption_warnings(state: &State) -> Vec<String> {
+    let warning = |volume| format!("volume {volume} was waiting for its data, and now starts empty");
+    holds::awaited_volumes(state).into_iter().map(warning).collect()
 }
 
 /// Leaves a sync to the user who pauses, resumes or removes it.

@@ -65,16 +65,17 @@ impl Oracle {
         self.command.left_volumes.extend(left.filter(|_| request.is_some() && !self.machines.is_restored));
     }
 
-    /// A resumed cluster knows of no backups but those of its policies. Resuming it again starts the volumes empty that
-    /// have been waiting since (recovery.md).
-    pub(super) fn record_resumption(&mut self, step: &Step) {
+    /// A resumed cluster knows of no backups but those of its policies, and says which volumes it starts empty. Resuming it
+    /// again also starts those empty that have been waiting since (recovery.md).
+    pub(super) fn record_resumption(&mut self, step: &Step, reply: &Reply) {
         if step.verb != Verb::ClusterResume || !self.machines.is_restored {
             return;
         }
         let is_first = self.volumes.are_backups_held;
         self.volumes.off_site.retain(|volume| {
             let has_copy = self.previous.volumes.get(volume).is_some_and(|homes| !homes.is_empty());
-            has_copy || is_first && self.previous.backup_destinations.contains_key(volume)
+            let is_announced = reply.text.contains(&format!("volume {volume} "));
+            has_copy || is_first && !is_announced && self.previous.backup_destinations.contains_key(volume)
         });
     }
 

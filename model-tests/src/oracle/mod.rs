@@ -156,7 +156,7 @@ impl Oracle {
         self.record_approvals(step);
         self.check_role(step, reply);
         if reply.is_accepted() {
-            self.record_request(step);
+            self.record_request(step, reply);
         }
         if step.verb == Verb::Restore && reply.is_accepted() {
             return self.restore(step, events);
@@ -273,7 +273,7 @@ impl Oracle {
         self.ledger.drained.is_empty() && self.ledger.paused.is_empty()
     }
 
-    fn record_request(&mut self, step: &Step) {
+    fn record_request(&mut self, step: &Step, reply: &Reply) {
         let existing: Vec<_> = self.services().map(|(name, _)| name.clone()).collect();
         self.meetings.record(step, &self.command.named, &existing);
         for service in self.command.named.clone() {
@@ -295,7 +295,7 @@ impl Oracle {
         self.record_roles(step);
         self.record_machines(step);
         self.record_allowed_gaps(step);
-        self.record_resumption(step);
+        self.record_resumption(step, reply);
         self.volumes.record_request(step, self.now);
     }
 

@@ -56,7 +56,11 @@ impl Simulated {
             }
             Verb::ClusterBackup => self.backup = Some(self.world.state.clone()),
             Verb::Restore => self.restore(step)?,
-            Verb::ClusterResume => self.send(step, Request::ResumeCluster { now: self.world.wall_time() })?,
+            Verb::ClusterResume => {
+                let warnings = rswarm_control::admission::resumption_warnings(&self.world.state);
+                self.send(step, Request::ResumeCluster { now: self.world.wall_time() })?;
+                return Ok(warnings);
+            }
             Verb::RotateToken => {
                 let secret = SecretString(format!("{:016}", self.world.state.applied_index()));
                 self.send(step, Request::RotateToken { role: Role::Worker, secret })?;

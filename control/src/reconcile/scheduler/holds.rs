@@ -1,9 +1,10 @@
 //! The tasks that a restored cluster does not place until it is resumed.
 
 use crate::model::{Activity, BackupPolicy, NodeStatus, Service, Task};
-use crate::rules::volume_use::VolumeUse;
+use crate::rules::volume_use::{VolumeUse, task_volume_uses};
 use crate::state::State;
 use crate::state::one_shots::is_one_shot;
+use std::collections::BTreeSet;
 
 pub(super) fn reason_to_wait(state: &State, task: &Task, volume_uses: &[VolumeUse]) -> Option<String> {
     let is_held = |service: &Service| {
@@ -14,6 +15,13 @@ pub(super) fn reason_to_wait(state: &State, task: &Task, volume_uses: &[VolumeUs
         return Some("the restored cluster is isolated; `rswarm backup resume --all` lets this run".into());
     }
     volume_uses.iter().find_map(|used| reason_not_to_create(state, used))
+}
+
+/// The volumes that tasks wait for, and that start empty once the cluster is resumed.
+pub(crate) fn awaited_volumes(state: &State) -> BTreeSet<String> {
+    let waiting = state.tasks().filter(|task| task.node.is_none() && task.is_wanted() && task.is_live());
+    let uses = waiting.flat_map(|task| task_volume_uses(state, task));
+    uses.filter(|used| reason_not_to_create(state, used).is_some()).map(|used| used.name).collect()
 }
 
 /// Why a volume may have data that the backup did not know of.

@@ -10,7 +10,7 @@ mod capacity_forecast;
 mod choice;
 mod filter;
 mod group;
-mod holds;
+pub(crate) mod holds;
 mod movable;
 mod node_capacity;
 mod node_set;

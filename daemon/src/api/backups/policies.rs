@@ -93,7 +93,8 @@ pub(super) async fn resume_cluster(
     control: &Control,
     request: Request<pb::ResumeClusterRequest>,
 ) -> Result<pb::ResumeClusterResponse, Status> {
-    let holds = control.read_linearizable().await?.restore_holds().cloned();
+    let view = control.read_linearizable().await?;
+    let holds = view.restore_holds().cloned();
     // A call for one namespace resumes only its backup policies, one by one.
     let caller = control.caller();
     let Some(holds) = holds.filter(|_| caller.is_cluster_admin() && caller.sees_everything()) else {
@@ -101,7 +102,8 @@ pub(super) async fn resume_cluster(
     };
     let now = control.manager()?.wall_time().await?;
     control.admit(request_id(&request)?, admission::Request::ResumeCluster { now }).await?;
-    Ok(pb::ResumeClusterResponse { lifted: holds.activities.into_iter().collect() })
+    let warnings = admission::resumption_warnings(&view);
+    Ok(pb::ResumeClusterResponse { lifted: holds.activities.into_iter().collect(), warnings })
 }
 
 pub(super) async fn watch(

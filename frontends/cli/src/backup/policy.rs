@@ -95,7 +95,11 @@ pub async fn lift_holds(cx: &mut Context) -> Result<Vec<String>> {
     match cx.client().await?.backups.resume_cluster(pb::ResumeClusterRequest {}).await {
         // An older cluster holds nothing.
         Err(status) if status.code() == tonic::Code::Unimplemented => Ok(Vec::new()),
-        response => Ok(response.into_message()?.lifted),
+        response => {
+            let resumed = response.into_message()?;
+            cx.print_warnings(&resumed.warnings)?;
+            Ok(resumed.lifted)
+        }
     }
 }
 
