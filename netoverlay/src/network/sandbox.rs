@@ -15,7 +15,7 @@ use crate::device::{
     netns::Netns,
     nft::{
         Base, Chain, ChainKind, Family, Field, Hook, Nft, Rule, Ruleset, Statement, Table, Target, Value,
-        priority,
+        Verdict, priority,
     },
 };
 
@@ -106,6 +106,14 @@ impl Sandbox {
         let nat = |hook, priority| Base::new(ChainKind::Nat, hook, priority);
         let mut table = Table::new(Family::Ip, ONE_ADDRESS_TABLE);
         table.chains.push(Chain::base("own", nat(Hook::Output, priority::DSTNAT), incoming.clone()));
+        // A UDP socket that is bound to all addresses replies from that of the link, which would not match a translated
+        // request. The test of its transparency succeeds only if there is a socket for the packet as it is.
+        let has_udp_socket = Rule(vec![
+            Statement::Is(Field::Protocol, Value::Byte(UDP)),
+            Statement::Is(Field::SocketTransparent, Value::Byte(0)),
+            Statement::Verdict(Verdict::Accept),
+        ]);
+        incoming.insert(0, has_udp_socket);
         table.chains.push(Chain::base("incoming", nat(Hook::Prerouting, priority::DSTNAT), incoming));
         table.chains.push(Chain::base("outgoing", nat(Hook::Postrouting, priority::SRCNAT), outgoing));
         Nft::open(&self.netns)?.replace(&Ruleset { tables: vec![table] })

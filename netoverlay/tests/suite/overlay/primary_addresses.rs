@@ -67,3 +67,32 @@ fn a_pod_is_reachable_at_its_own_address_on_a_shared_network_within_its_allow_li
         purge(machines).await;
     });
 }
+
+#[test]
+fn a_udp_server_replies_from_the_address_that_was_asked_however_it_is_bound() {
+    on_a_host(|_| async {
+        let ca = Arc::new(TestCa::new());
+        let machines = vec![Machine::start(&ca, 0), Machine::start(&ca, 1)];
+        let table = table_with_homes(1, &[1]);
+        let pods = [start_pod(&machines[0], &table).await, start_pod(&machines[1], &table).await];
+        machines[0].connected(1).await;
+        let bind = |pod: &Netns, address: Ipv4Addr| {
+            let socket = pod.run(|| UdpSocket::bind((address, 0))).unwrap().unwrap();
+            socket.set_read_timeout(Some(TIMEOUT)).unwrap();
+            socket
+        };
+        for bound in [Ipv4Addr::UNSPECIFIED, home(1).1] {
+            for asked in [task(1), home(1).1] {
+                let server = bind(&pods[1], bound);
+                let client = bind(&pods[0], Ipv4Addr::UNSPECIFIED);
+                client.connect((asked, server.local_addr().unwrap().port())).unwrap();
+                client.send(b"ping").unwrap();
+                let (_, peer) = server.recv_from(&mut [0; 8]).unwrap();
+                server.send_to(b"pong", peer).unwrap();
+                assert!(client.recv(&mut [0; 8]).is_ok(), "bound to {bound}, asked at {asked}");
+            }
+        }
+        drop(pods);
+        purge(machines).await;
+    });
+}
