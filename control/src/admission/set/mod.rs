@@ -178,8 +178,9 @@ fn plan_release(
         set.services.iter().map(|service| service.spec.name.as_str()).collect();
     let task =
         |state: &State, name: &str| state.service_by_name(name).map(|it| it.desired_spec().task.clone());
-    let changed =
+    let changed: BTreeSet<_> =
         declared_names.iter().copied().filter(|name| task(state, name) != task(&after, name)).collect();
+    let is_side_effect = changed.is_empty() && target.is_none() && release::still_describes(state, set);
     changes.extend(super::pending::cancel_dependents(&after, changed, |it| {
         !declared_names.contains(it.spec.name.as_str())
     }));
@@ -208,7 +209,7 @@ fn plan_release(
     changes.extend(project::resume_declared(&after, set));
     if set.source_kind() != Source::KubernetesApi
         && !options.is_edit
-        && (is_change || manifests::has_unreleased_changes(state, set))
+        && (is_change && !is_side_effect || manifests::has_unreleased_changes(state, set))
     {
         let record = release::record(state, &after, set, target.map(|target| &**target.entry), now);
         changes.push(Change::AddRelease(Box::new(record)));

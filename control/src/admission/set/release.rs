@@ -115,6 +115,17 @@ pub(super) fn is_last_superseded(state: &State, set: &DeclaredSet) -> bool {
             .any(|service| service.desired_version() > last.index)
 }
 
+/// Whether a stack of manifests needs no new release when only its endpoints change, as they do when other objects begin
+/// to match its selectors. A rollback would undo such a release instead of the last deployment.
+pub(super) fn still_describes(state: &State, set: &DeclaredSet) -> bool {
+    let last = state.releases_of(&set.owner).pop();
+    set.source_kind().is_kubernetes()
+        && state.sync_of(&set.owner).is_none()
+        && last.is_some_and(|last| {
+            last.outcome == Some(ReleaseOutcome::Succeeded) && last.withdrawn_services.is_empty()
+        })
+}
+
 /// Adds objects from the last release that `set` omits but did not prune. Otherwise a rollback to this release would
 /// remove them.
 fn add_omitted_objects(set: &mut DeclaredSet, last: &DeclaredSet, after: &State) {

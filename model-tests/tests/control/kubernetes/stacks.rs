@@ -131,3 +131,28 @@ fn reapplying_keeps_the_autoscalers_count() {
         assert_eq!(cluster.service("web").effective_mode().replicas(), Some(7));
     }
 }
+
+#[test]
+fn a_client_that_a_stacks_policy_selects_creates_no_release_for_a_rollback_to_undo() {
+    let rule = "spec: {podSelector: {matchLabels: {app: web}}, ingress: [{from: [{podSelector: {matchLabels: {app: cli}}}]}]}";
+    let policy = object("networking.k8s.io/v1", "NetworkPolicy", "web", rule);
+    let mut running = super::workloads::Running::new(&config_map("a"));
+    for image in ["image: 'app:1'", "image: 'app:2'"] {
+        running.cluster.write(stack(&(deployment("web", &PLAIN.replace("image: app", image)) + &policy)));
+        // The first pass starts the pods, and the second ends their monitor period.
+        running.pass(20);
+        running.pass(20);
+    }
+    running.apply(&deployment("cli", PLAIN));
+    running.pass(20);
+    assert_eq!(running.cluster.state.releases_of("shop").len(), 2);
+
+    running.cluster.send(Request::RollbackSet { owner: "shop".into(), to: None });
+    let web = running.cluster.service("web");
+    assert_eq!(web.spec.task.containers[0].image, "app:1");
+    assert!(
+        web.spec.endpoint.allow.iter().any(|allow| allow.from.ends_with("cli")),
+        "{:?}",
+        web.spec.endpoint.allow
+    );
+}
