@@ -7,6 +7,7 @@ use crate::selector;
 use rswarm_control::model::{Manifest, is_volume_name, local_name, namespace_of, qualify};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
+use std::sync::Arc;
 
 pub(crate) const CLAIM: &str = Manifest::CLAIM;
 pub(crate) const VOLUME: &str = "PersistentVolume";
@@ -68,6 +69,20 @@ pub(crate) fn satisfies(volume: &Object, claim: &Value) -> bool {
         && capacity(volume) >= units(&claim_spec["resources"]["requests"]["storage"])
         && claim_spec["accessModes"].items().iter().all(|mode| spec["accessModes"].items().contains(mode))
         && (claim_spec["selector"].is_null() || selector::matches(&claim_spec["selector"], volume.labels()))
+}
+
+/// Whether a claim's StorageClass, or else the default one, has the reclaim policy `Retain`.
+pub(crate) fn has_retaining_class<'a>(
+    manifests: impl Iterator<Item = &'a Arc<Manifest>>,
+    claim: &Object,
+) -> bool {
+    let mut classes =
+        manifests.filter(|manifest| manifest.kind == "StorageClass").map(|class| crate::stored::parse(class));
+    let is_its_class = |class: &Object| match claim.at("spec.storageClassName").as_str() {
+        Some(name) => class.name() == name,
+        None => class.annotation("storageclass.kubernetes.io/is-default-class") == Some("true"),
+    };
+    classes.any(|class| is_its_class(&class) && class.0["reclaimPolicy"] == "Retain")
 }
 
 pub(crate) fn capacity(volume: &Object) -> Option<u64> {

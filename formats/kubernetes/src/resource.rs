@@ -83,7 +83,7 @@ const CERT_MANAGER_WARNING: &str =
 const MONITORING_WARNING: &str = "rswarm runs no Prometheus operator; use its service discovery instead";
 const RBAC_WARNING: &str = "only a RoleBinding to `view`, `edit` or `admin` grants access";
 const GATEWAY_WARNING: &str = "the built-in gateway serves all routes";
-const STORAGE_CLASS_WARNING: &str = "claims become volumes on a node's disk";
+const STORAGE_CLASS_WARNING: &str = "claims become volumes on a node's disk; only `reclaimPolicy` applies";
 pub(crate) const NO_OPERATORS: &str = "rswarm does not support custom resources or operators";
 const NO_WEBHOOKS: &str = "rswarm does not support admission webhooks";
 

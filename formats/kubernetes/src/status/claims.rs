@@ -2,7 +2,9 @@
 
 use super::meta::{self, Scope};
 use super::workload::Workload;
-use crate::claims::{CLAIM, VOLUME, is_bound, local_volume_name, reference, template_of, volume_name};
+use crate::claims::{
+    CLAIM, VOLUME, has_retaining_class, is_bound, local_volume_name, reference, template_of, volume_name,
+};
 use crate::json::Json;
 use crate::object::Object;
 use rswarm_control::model::{local_name, namespace_of, qualify};
@@ -80,7 +82,8 @@ pub(super) fn local_volume(state: &State, claim: &Object) -> Option<Object> {
         meta::derived_object(VOLUME, ("", &name), identity, Default::default(), meta::version(claim));
     meta::set(&mut volume, "metadata", "creationTimestamp", metadata["creationTimestamp"].clone());
 
-    let retains_data = state.retains_data_of_claim(claim.namespace(), claim.name());
+    let retains_data = state.retains_data_of_claim(claim.namespace(), claim.name())
+        || has_retaining_class(state.manifests_in(""), claim);
     let spec = json!({
         "accessModes": spec["accessModes"],
         "capacity": spec["resources"]["requests"],

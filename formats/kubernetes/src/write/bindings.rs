@@ -3,6 +3,7 @@
 
 use super::{Planner, stored};
 use crate::claims::{self, CLAIM, VOLUME, is_bound, is_reserved_for, volume_name};
+use crate::diagnostic::Severity;
 use crate::json::{Json, object_mut};
 use crate::object::{Object, ObjectKey};
 use rswarm_control::model::{local_name, namespace_of, qualify};
@@ -50,6 +51,7 @@ impl Planner<'_> {
                     );
                 }
             } else if self.submitted.contains(&claim.key()) && !is_stateful_set_claim {
+                self.inherit_retention(&claim.key());
                 let data_source = bound_volume.map(|it| it.key().to_string()).or_else(|| {
                     (bound.is_none() && local.contains(&local_name)).then(|| format!("volume {local_name}"))
                 });
@@ -64,11 +66,64 @@ impl Planner<'_> {
                 object_mut(&mut claim.0, "spec")["volumeName"] = volume.name().into();
             }
         }
+        for volume in &volumes {
+            self.check_stateful_sets(volume, &claims, objects);
+            self.check_unused(volume, &claims);
+        }
         for volume in volumes.iter_mut().filter(|it| !self.bound_claim_name(it).is_empty()) {
             let reference = claims::reference(self.bound_claim_name(volume));
             object_mut(&mut volume.0, "spec")["claimRef"] = reference;
         }
         objects.extend(volumes.into_iter().chain(claims));
+    }
+
+    /// A StatefulSet's pods share one spec, so none can mount a PersistentVolume in place of its own volume. Only a write
+    /// that brings them together is rejected, because the pods of an earlier one have their data in those volumes.
+    fn check_stateful_sets(&mut self, volume: &Object, claims: &[Object], workloads: &[Object]) {
+        let holder = self.bound_claim_name(volume);
+        let claim = claims.iter().find(|claim| is_bound(volume, holder, claim));
+        let reserved = volume.at("spec.claimRef");
+        let (namespace, name) = claim
+            .map_or((reserved.at("namespace").text(), reserved.at("name").text()), |claim| {
+                (claim.namespace(), claim.name())
+            });
+        let is_its_owner =
+            |set: &&Object| set.namespace() == namespace && claims::template_of(set, name).is_some();
+        let Some(set) = workloads.iter().find(is_its_owner) else { return };
+
+        let message = format!(
+            "the pod of {} would get an empty volume for its claim {name}, instead of {}; mount that claim under `volumes`, \
+             or leave out the PersistentVolume and fill the pod's volume with `rswarm volume import`",
+            set.key(),
+            volume.key()
+        );
+        for object in
+            [set, volume].into_iter().chain(claim).filter(|object| self.submitted.contains(&object.key()))
+        {
+            let is_new = self.stored(&object.key()).is_none();
+            let severity = if is_new { Severity::Error } else { Severity::Warning };
+            self.plan.diagnostics.add(severity, object.key(), "", &message);
+        }
+    }
+
+    /// Kubernetes would have kept a claim pending for a volume that arrives after its pods.
+    fn check_unused(&mut self, volume: &Object, claims: &[Object]) {
+        let is_new = self.submitted.contains(&volume.key()) && self.stored(&volume.key()).is_none();
+        let is_missed = |claim: &&Object| {
+            claim.at("spec.volumeName").text().is_empty()
+                && (is_reserved_for(volume, &claim.0) || claims::satisfies(volume, &claim.0))
+        };
+        if let Some(claim) =
+            claims.iter().find(is_missed).filter(|_| is_new && self.bound_claim_name(volume).is_empty())
+        {
+            let message = format!(
+                "stays unbound, because {} in namespace {} already has a volume on a node's disk; to use it instead, delete \
+                 that claim and its workload, and apply them again",
+                claim.key(),
+                claim.namespace()
+            );
+            self.plan.diagnostics.warn(&volume.root(), message);
+        }
     }
 
     /// Whether a workload can start pods on a local volume even if its claim is bound now. A binding reaches pods by a

@@ -4,7 +4,7 @@
 
 use super::due::DELETION_TIMEOUT;
 use super::{Planner, Write, key_of, stored};
-use crate::claims::{CLAIM, VOLUME, forget_local_volume, is_bound, volume_name};
+use crate::claims::{CLAIM, VOLUME, forget_local_volume, has_retaining_class, is_bound, volume_name};
 use crate::diagnostic::Severity;
 use crate::json::{Json, remove};
 use crate::object::{Object, ObjectKey};
@@ -62,6 +62,7 @@ impl Planner<'_> {
                 .and_then(|it| status::get(state, it, &key.namespace, &key.name));
             derived.into_iter().for_each(|it| self.store_derived(it));
         }
+        self.inherit_retention(key);
         let is_guarded = write.deletes_volumes && self.manifests.contains_key(key);
         if key.kind == VOLUME
             && self.stored(key).is_none()
@@ -120,6 +121,20 @@ impl Planner<'_> {
         Ok(())
     }
 
+    /// Gives a claim the reclaim policy `Retain` of its StorageClass, which may be deleted before it.
+    pub(super) fn inherit_retention(&mut self, key: &ObjectKey) {
+        let is_stored = key.kind == CLAIM && self.state.feature_level() >= level::POD_RUNTIME;
+        let Some(claim) = self.manifests.get(key).filter(|claim| is_stored && !claim.retains_data) else {
+            return;
+        };
+        let mut claim = Manifest::clone(claim);
+        let classes = self.state.manifests_in("").chain(self.manifests.values());
+        if has_retaining_class(classes, &stored::parse(&claim)) {
+            claim.retains_data = true;
+            self.manifests.insert(key.clone(), Arc::new(claim));
+        }
+    }
+
     fn record_terminating_pods(&mut self, workload: &ObjectKey) {
         let is_stored = self.state.feature_level() >= level::POD_RUNTIME;
         let workload = self.stored(workload).filter(|_| is_stored);
@@ -155,7 +170,8 @@ impl Planner<'_> {
             .into_iter()
             .find(|it| it.name == name && !it.is_external() && !it.is_deleted());
         let Some(entry) = entry else { return };
-        if self.state.retains_data_of_claim(&claim.namespace, &claim.name) {
+        let has_inherited = self.manifests.get(claim).is_some_and(|manifest| manifest.retains_data);
+        if has_inherited || self.state.retains_data_of_claim(&claim.namespace, &claim.name) {
             let message = format!(
                 "its data is retained for the next claim of this name; `rswarm volume rm {name}` erases it"
             );

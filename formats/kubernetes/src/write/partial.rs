@@ -116,6 +116,13 @@ impl Planner<'_> {
         };
         let claim = Resource::for_kind(CLAIM)
             .and_then(|claims| status::get(self.state, claims, &key.namespace, &key.name));
+        let is_retained =
+            |claim: &Object| crate::claims::has_retaining_class(self.state.manifests_in(""), claim);
+        if *policy == "Delete" && claim.as_ref().is_some_and(is_retained) {
+            let message =
+                "the claim's StorageClass retains its data; after deleting the claim, use `rswarm volume rm`";
+            return self.plan.diagnostics.error(&policy, message);
+        }
         claim.into_iter().for_each(|claim| self.store_derived(claim));
         if let Some(claim) = self.manifests.get_mut(&key) {
             Arc::make_mut(claim).retains_data = *policy == "Retain";

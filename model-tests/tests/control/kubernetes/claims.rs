@@ -347,3 +347,50 @@ fn a_patch_is_not_warned_about_the_fields_that_it_leaves_alone() {
     let patch = cluster.edit_request("StatefulSet", "db", |set| set["metadata"]["labels"]["a"] = "b".into());
     assert_eq!(cluster.diagnostics(patch), "");
 }
+
+#[test]
+fn a_stateful_set_is_rejected_if_its_pod_would_not_get_the_volume_of_its_claim() {
+    let named_claim = claim("volumeName: a").replace("name: data", "name: data-db-0");
+    let reserved =
+        volume("a", "1Gi").replace("capacity", "claimRef: {namespace: default, name: data-db-0}, capacity");
+    for (first, second) in [
+        (volume("a", "1Gi") + &named_claim, stateful_set()),
+        (volume("a", "1Gi") + &stateful_set(), named_claim.clone()),
+        (reserved.clone(), stateful_set()),
+        (stateful_set(), reserved),
+    ] {
+        let mut cluster = Cluster::with_data(api(&first), &[]);
+        cluster.assert_rejects(
+            &Caller::root(),
+            api(&second),
+            "would get an empty volume for its claim data-db-0",
+        );
+    }
+}
+
+#[test]
+fn a_volume_that_comes_after_the_pods_of_its_claim_is_reported_as_unused() {
+    let cluster = Cluster::with_data(api(&(claim("") + &database())), &["data"]);
+    assert!(cluster.diagnostics(api(&volume("a", "1Gi"))).contains("stays unbound"));
+    assert_eq!(cluster.diagnostics(api(&volume("a", "1Mi"))), "");
+}
+
+#[test]
+fn a_storage_class_can_retain_the_data_of_its_claims() {
+    for (policy, kept) in [("Retain", "data"), ("Delete", "")] {
+        let class = object(
+            "storage.k8s.io/v1",
+            "StorageClass",
+            "safe",
+            &format!("provisioner: a, reclaimPolicy: {policy}"),
+        );
+        let mut cluster = Cluster::with_data(api(&class), &[]);
+        cluster.write(api(&claim("storageClassName: safe")));
+        cluster.report_copies(&["data"]);
+        assert_eq!(cluster.column(VOLUME, "spec.persistentVolumeReclaimPolicy"), policy);
+
+        cluster.write(deletion("StorageClass", "safe"));
+        cluster.write(deletion(CLAIM, "data"));
+        assert_eq!(cluster.storage(), ["", kept]);
+    }
+}
