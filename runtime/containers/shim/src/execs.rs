@@ -45,6 +45,8 @@ struct ExecSession {
     pidfd: Option<OwnedFd>,
     deadline: Option<Instant>,
     timed_out: bool,
+    /// Whether its start was canceled, and has until the deadline to finish.
+    is_canceled: bool,
     kills_descendants: bool,
     cgroup: Option<Cgroup>,
 }
@@ -67,6 +69,15 @@ impl ExecSession {
             unsafe { libc::kill(other, libc::SIGKILL) };
         }
         let _ = self.signal(libc::SIGTERM);
+    }
+
+    /// Cancels a start under a subreaper. That may have forked already, and killing it would leave its children as
+    /// zombies, so the process is terminated once it has started.
+    fn cancel_start(&mut self) {
+        if self.kills_descendants && !self.is_canceled {
+            self.is_canceled = true;
+            self.deadline = Some(Instant::now() + REAP_TIMEOUT * 2);
+        }
     }
 
     /// Kills the process and all descendants that can be identified.
@@ -170,6 +181,7 @@ impl ExecTable {
             pidfd: None,
             deadline,
             timed_out: false,
+            is_canceled: false,
             kills_descendants: contained,
             cgroup,
         };
@@ -220,6 +232,9 @@ impl ExecTable {
             Ok(ExecProcess { child: Child { pid, pidfd }, pty_master: terminal }) => {
                 exec.pidfd = Some(pidfd);
                 responses.extend(exec.build_response(Reply::Spawned { pid }, terminal));
+                if exec.is_canceled {
+                    exec.terminate(pid);
+                }
                 self.running.insert(pid, exec);
                 if let Some(status) = self.early_exits.remove(&pid) {
                     responses.extend(self.handle_child_exit(pid, status));
@@ -252,6 +267,9 @@ impl ExecTable {
         let is_expired = |exec: &ExecSession| exec.deadline.is_some_and(|deadline| deadline <= now);
         for (pid, exec) in self.running.iter_mut().filter(|(_, exec)| is_expired(exec)) {
             exec.terminate(*pid);
+        }
+        for (_, exec) in self.starting.iter_mut().filter(|(_, exec)| is_expired(exec)) {
+            exec.cancel_start();
         }
         let mut responses = Vec::new();
         for exec in self.abort(is_expired) {
@@ -291,8 +309,12 @@ impl ExecTable {
 
     /// Forgets a disconnected client. Kills its exec processes that are still starting or have the `contained` option.
     pub fn remove_client(&mut self, client: RawFd) {
-        for exec in self.abort(|exec| exec.client == Some(client)) {
+        for exec in self.abort(|exec| exec.client == Some(client) && !exec.kills_descendants) {
             self.leftover_cgroups.extend(exec.into_leftover_cgroup());
+        }
+        for (_, exec) in self.starting.iter_mut().filter(|(_, exec)| exec.client == Some(client)) {
+            exec.client = None;
+            exec.cancel_start();
         }
         for (pid, exec) in self.running.iter_mut().filter(|(_, exec)| exec.client == Some(client)) {
             exec.client = None;

@@ -5,12 +5,13 @@ use rswarm_containers::executor::{Error, ExecOptions, Probe, State, WindowSize};
 use std::fs::{self, File};
 use std::io::{Read, Write};
 use std::os::fd::OwnedFd;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 pub const CLAIMS: &[Claim] = claims![
     exec_runs_a_process_in_the_container,
     a_probe_tells_healthy_containers_from_unhealthy_ones,
     a_probe_that_hangs_is_killed_with_its_children,
+    a_probe_that_is_canceled_while_it_starts_leaves_no_zombie,
     a_port_is_probed_inside_the_containers_network,
     an_exec_process_gets_a_terminal_inside_the_container,
     an_exec_process_can_be_signaled_and_listed,
@@ -138,6 +139,33 @@ fn a_probe_that_hangs_is_killed_with_its_children(bench: &mut Bench) {
     });
     alone(bench);
     assert!(matches!(bench.executor.inspect(&id).unwrap().state, State::Running(_)));
+}
+
+fn a_probe_that_is_canceled_while_it_starts_leaves_no_zombie(bench: &mut Bench) {
+    const ATTEMPTS: u32 = 100;
+    let id = bench.begin(&["hang"]);
+    let begun = Instant::now();
+    let quick = Probe::Exec { args: inside_command(&["exit", "0"]) };
+    assert!(bench.wait(bench.executor.probe(&id, &quick, TIMEOUT)).is_healthy);
+    let duration = begun.elapsed();
+
+    let hanging = Probe::Exec { args: inside_command(&["hang"]) };
+    for attempt in 0..ATTEMPTS {
+        let canceled_at = Instant::now() + duration * attempt / ATTEMPTS;
+        // Tokio's timers are too coarse for the steps of a start.
+        let cancellation = async {
+            while Instant::now() < canceled_at {
+                tokio::task::yield_now().await;
+            }
+        };
+        bench.wait(async {
+            tokio::select! {
+                found = bench.executor.probe(&id, &hanging, TIMEOUT) => panic!("it has answered {found:?}"),
+                () = cancellation => {}
+            }
+        });
+        until("no zombie is left", || bench.wait(bench.executor.processes(&id)).unwrap().len() == 1);
+    }
 }
 
 fn a_port_is_probed_inside_the_containers_network(bench: &mut Bench) {
