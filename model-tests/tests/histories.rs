@@ -2,6 +2,7 @@
 
 use rswarm_model_tests::history::{self, Step};
 use rswarm_model_tests::known::KNOWN_FAILURES;
+use rswarm_model_tests::observation::Exit;
 use rswarm_model_tests::run::{Run, STEPS};
 use rswarm_model_tests::search::{Group, Search};
 use rswarm_model_tests::shrink::shrink;
@@ -61,6 +62,24 @@ fn fixed_bugs_stay_fixed() {
         let is_known = |violation| matches!(Group::of(violation), Group::Known(_));
         assert!(run.oracle.verdicts.violations.iter().all(is_known), "{name}:\n{}", run.transcript.unwrap());
     }
+}
+
+#[test]
+fn a_pause_from_before_a_stop_fails_a_start_only_if_the_version_does_not_run() {
+    let exit_of = |first: &str, second: &str, start: &str| {
+        let text = format!(
+            "up shop web={first}\nup shop web={second} detach\nwait 2\nservice-pause shop_web\ncompose-stop shop\n{start}"
+        );
+        let run = Run::replay(&history::parse(&text).unwrap(), true);
+        let exits: Vec<_> = run.results.iter().map(|(reply, _)| reply.exit).collect();
+        assert_eq!(exits[..5], [Exit::Ok; 5], "{}", run.transcript.unwrap());
+        exits[5]
+    };
+    assert_eq!(exit_of("1", "2", "compose-start shop"), Exit::Ok);
+    assert_eq!(exit_of("1", "2", "up shop web=2"), Exit::Ok);
+    assert_eq!(exit_of("1", "2-crash", "compose-start shop"), Exit::Failed);
+    // The second slot keeps the first version.
+    assert_eq!(exit_of("1 replicas=2", "2 replicas=2", "compose-start shop"), Exit::Failed);
 }
 
 #[test]

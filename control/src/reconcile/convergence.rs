@@ -2,7 +2,8 @@
 
 use crate::ids::{NodeId, ServiceId, TaskId};
 use crate::model::{
-    Availability, Desired, Mode, Node, NodeStatus, Observed, RevisionOutcome, Service, Slot, Task, matching,
+    Availability, Desired, Mode, Node, NodeStatus, Observed, RevisionOutcome, Service, Slot, Task,
+    UpdateStatus, matching,
 };
 use crate::reconcile::orchestrator::{
     self, format_seconds, is_current_or_unreplaceable, is_done, open_slots, runs_spec_of, will_not_restart,
@@ -223,7 +224,7 @@ pub fn service_progress(state: &State, service: ServiceId) -> Option<ServiceProg
         succeeded.iter().filter(|task| orchestrator::can_slot_get_task(state, service, task.slot)).count();
     progress.completed += u32::try_from(succeeded).unwrap_or(0);
     let given_up = failed.first().copied();
-    let paused = service.update_status.as_ref().filter(|status| status.state.is_paused());
+    let paused = effective_pause(state, service);
     let updating = service.update_status.as_ref().is_some_and(|status| status.state.is_in_progress());
     let reached = if progress.is_job {
         progress.completed >= progress.replicas
@@ -271,6 +272,21 @@ pub fn service_progress(state: &State, service: ServiceId) -> Option<ServiceProg
         progress.blocked_reason = moved.map(|volume| format!("waits for {} to move", volume.describe()));
     }
     Some(progress)
+}
+
+/// The service's paused update, unless it has been stopped and started since, and all its tasks are trying the current
+/// version again. Their outcome then decides, and not what had happened before the stop.
+fn effective_pause<'a>(state: &State, service: &'a Service) -> Option<&'a UpdateStatus> {
+    let status = service.update_status.as_ref().filter(|status| status.state.is_paused())?;
+    let was_started_again = status.since < service.version_since;
+    let is_trying = |task: &Arc<Task>| {
+        let has_failed = matches!(task.observed, Observed::Failed | Observed::Rejected);
+        !has_failed && !task.is_kept_unhealthy() && orchestrator::is_current(state, service, task)
+    };
+    let mut new_tasks =
+        state.tasks_of(service.id).filter(|task| task.meta.created_at >= service.version_since);
+    let is_retried = was_started_again && new_tasks.all(is_trying);
+    (!is_retried).then_some(status)
 }
 
 /// Why a new service has no tasks yet, or its pending spec has not taken effect: `waits for db to be healthy`.
@@ -370,6 +386,8 @@ fn last_failure<'a>(state: &'a State, service: &Service) -> Option<&'a Arc<Task>
         .tasks_of(service.id)
         .filter(|task| task.desired != Desired::Remove)
         .filter(|task| has_failed(task))
+        // What failed before a stop says nothing about the start after it.
+        .filter(|task| task.status.at >= service.version_since)
         .filter(|task| !has_recovered(task))
         .max_by_key(|task| task.meta.number)
 }
