@@ -26,6 +26,8 @@ pub const TEAM: &str = "team";
 pub const TRIAL: &str = "trial";
 /// The nodes that run tasks.
 pub const WORKERS: [&str; 3] = ["n1", "n2", "n3"];
+/// Where all machines mount a NAS, which outlives them. Any other directory is on a machine's own disk.
+pub const NAS: &str = "/mnt/nas";
 
 words! {
     /// An option. In a stack, those about a service apply to `web`.
@@ -56,7 +58,7 @@ words! {
         Config = "config",
         /// Mounts a volume; in a stack, a value is its key.
         Volume = "volume",
-        /// Where backups go: `s3`, or a node.
+        /// Where backups go: `s3`, a node, or `NODE:/DIRECTORY`.
         Backup = "backup",
         /// The greatest number of replicas.
         Autoscale = "autoscale",
@@ -154,6 +156,11 @@ pub struct Step {
 }
 
 impl Step {
+    /// Whether it sends a volume's backups to a directory.
+    pub fn has_backup_directory(&self) -> bool {
+        self.options.get(&Key::Backup).is_some_and(|destination| destination.contains(":/"))
+    }
+
     pub fn new(verb: Verb, target: impl ToString) -> Self {
         Self { verb, target: target.to_string(), options: BTreeMap::new() }
     }

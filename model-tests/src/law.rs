@@ -42,7 +42,7 @@ words! {
         AnnouncesSwitch = "data.announces-switch",
         /// A commit that renames a service's volume, or moves the service to another stack, waits for a confirmation.
         ConfirmsSwitch = "data.confirms-switch",
-        /// If a volume is on the node that gets its backups, a command has warned or `status` reports it.
+        /// If a volume is on the disk that gets its backups, a command has warned or `status` reports it.
         BackupElsewhere = "data.backup-elsewhere",
         /// A service that answered keeps answering, unless its update policy or a fault allows a gap.
         KeepsAnswering = "availability.keeps-answering",
@@ -70,6 +70,8 @@ words! {
         RoleSuffices = "authority.role-suffices",
         /// A service is privileged only if a cluster admin has asked for that, and for its image.
         HostAccess = "authority.host-access",
+        /// A volume's backups go to a directory only if a cluster admin has asked for that.
+        BackupDirectory = "authority.backup-directory",
         /// No container of a workload accepts connections that a NetworkPolicy denies.
         Isolated = "authority.isolated",
         /// A path with an allow list serves no other client.

@@ -83,6 +83,7 @@ kinds! {
         Request::ChangeBackup { action: BackupAction::Resume, .. },
         Request::ChangeBackup { action: BackupAction::Run, .. },
         Request::ChangeBackup { action: BackupAction::Finish(..), .. },
+        Request::ChangeBackup { action: BackupAction::RecordCheck(..), .. },
         Request::ChangeSync { action: SyncAction::Add { .. }, .. },
         Request::ChangeSync { action: SyncAction::Update { .. }, .. },
         Request::ChangeSync { action: SyncAction::Pause(..), .. },
@@ -114,7 +115,6 @@ kinds! {
         Request::ChangeBackup { action: BackupAction::StopWriters { .. }, .. },
         Request::ChangeBackup { action: BackupAction::RecordVerification(..), .. },
         Request::ChangeBackup { action: BackupAction::RecordDamage(..), .. },
-        Request::ChangeBackup { action: BackupAction::RecordCheck(..), .. },
         Request::ChangeBackup { action: BackupAction::RecordLoss(..), .. },
     }
     exempt "needs ResourceQuotas, budgets or changed labels; see kubernetes/through.rs" {

@@ -1,7 +1,7 @@
 //! Chooses a step's options. A file is mostly the one that its target last had, with a new version.
 
 use super::{DEFECTS, Generator, NETWORKS, USERS, creates};
-use crate::history::{Canary, Key, Step, WORKERS};
+use crate::history::{Canary, Key, NAS, Step, WORKERS};
 use crate::image::{Behavior, Version};
 use crate::verb::{Feature, Role, Target, Verb};
 use rswarm_control::model::qualify;
@@ -141,7 +141,7 @@ impl Generator {
             Key::Replicas => self.pick(&[0, 0, 1, 1, 2, 2, 2, 2, 2, 3, 3]).to_string(),
             Key::Canary => self.pick(Canary::ALL).to_string(),
             Key::Port | Key::ApiPort => self.pick(&[8080, 8081, 8082]).to_string(),
-            Key::Backup => self.pick(&["s3", "s3", WORKERS[0], WORKERS[1]]).into(),
+            Key::Backup => self.backup_destination(),
             Key::To => self.pick(&WORKERS).into(),
             Key::Autoscale => self.pick(&[2, 3]).to_string(),
             Key::Network => self.pick(&NETWORKS).into(),
@@ -175,6 +175,17 @@ impl Generator {
             | Key::OnlyMigrate
             | Key::DryRun
             | Key::Detach => String::new(),
+        }
+    }
+
+    fn backup_destination(&mut self) -> String {
+        if self.chance(0.35) {
+            return "s3".into();
+        }
+        let node = self.pick(&WORKERS[..2]);
+        match self.pick(&[None, None, Some(NAS), Some(NAS), Some("/srv/backups")]) {
+            Some(directory) => format!("{node}:{directory}"),
+            None => node.into(),
         }
     }
 

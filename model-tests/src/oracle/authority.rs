@@ -1,6 +1,7 @@
 //! Authority: roles decide who changes and reads what, and changes are audited.
 
 use super::Oracle;
+use crate::files::{backup_destination, volume_key};
 use crate::history::{Key, Step, TEAM, TRIAL};
 use crate::image::{Image, PRIVATE_VALUE, SECRET_PREFIX};
 use crate::law::{Cause, Law};
@@ -61,6 +62,12 @@ impl Oracle {
 
     pub(super) fn record_approvals(&mut self, step: &Step) {
         self.has_host_access |= step.has(Key::Privileged) || step.verb == Verb::KubectlAddVolume;
+        self.has_host_access |= step.has_backup_directory();
+        // A sync has the rights of an editor, whoever has pushed.
+        if step.has_backup_directory() && step.user() == Role::Root && !step.uses_sync() {
+            let volume = volume_key(step).map_or(step.target.clone(), |key| format!("{}_{key}", step.target));
+            self.approved_directories.extend(backup_destination(step).map(|directory| (volume, directory)));
+        }
         if step.verb == Verb::ComposeRun && step.user() == Role::Root {
             self.approved_images.insert(Image::ONE_OFF);
             self.approved_services.extend(self.command.named.clone());
@@ -78,6 +85,25 @@ impl Oracle {
             self.check_service(Law::HostAccess, service, holds, || {
                 format!("is privileged with {}", spec.image)
             });
+        }
+    }
+
+    pub(super) fn check_backup_directories(&mut self, step: &Step, snapshot: &Snapshot) {
+        let directories = snapshot
+            .backup_destinations
+            .iter()
+            .filter(|(_, destination)| destination.starts_with("node:") && destination.contains(":/"));
+        for (volume, destination) in directories {
+            // Only the step that has brought it about counts.
+            let is_old = self.previous.backup_destinations.get(volume) == Some(destination);
+            let is_approved = self.approved_directories.contains(&(volume.clone(), destination.clone()));
+            self.check(
+                Law::BackupDirectory,
+                volume,
+                Cause::Command(step.verb),
+                is_old || is_approved,
+                || format!("{volume} is backed up to {destination}"),
+            );
         }
     }
 

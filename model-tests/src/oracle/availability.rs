@@ -148,7 +148,10 @@ impl Oracle {
         // An earlier commit may still take over its port, if the newest could not be deployed.
         let was_dropped = !old.ports.is_empty()
             && self.previous.problems.iter().any(|problem| problem.contains("already in use"));
-        let may_go = !self.record(service).is_handmade || is_pruned_by_hand || was_dropped;
+        // The commit without it stays in force until one that declares it again is deployed.
+        let is_back = file.requested_images().contains(&(service.to_owned(), old.image));
+        let has_left = self.record(service).has_left_repository && !is_back;
+        let may_go = !self.record(service).is_handmade || is_pruned_by_hand || was_dropped || has_left;
         let holds = if is_declared { may_go } else { !is_early };
         let declared = self.repository.values().flat_map(Step::requested_images).map(|(name, _)| name);
         let holds = holds || self.may_free_quota(file.namespace(), &Vec::from_iter(declared));

@@ -2,7 +2,7 @@
 
 use super::Oracle;
 use crate::files::volume_key;
-use crate::history::{Key, Step};
+use crate::history::{Key, NAS, Step};
 use crate::law::{Cause, Law};
 use crate::meetings::object_of;
 use crate::observation::{Container, Reply, Snapshot, Spec};
@@ -205,7 +205,7 @@ impl Oracle {
                 format!("{volume} was backed up to {destination}")
             });
         }
-        if destination.starts_with("s3:") {
+        if node_with_backups(destination).is_none() {
             self.volumes.off_site.insert(volume);
         }
     }
@@ -215,18 +215,26 @@ impl Oracle {
             *self.verdicts.applied.entry(Law::HoldsBackups).or_default() += 1;
         }
         for (volume, destination) in &snapshot.backup_destinations {
-            let Some((node, homes)) = destination.strip_prefix("node:").zip(snapshot.volumes.get(volume))
-            else {
+            let Some((node, homes)) = node_with_backups(destination).zip(snapshot.volumes.get(volume)) else {
                 continue;
             };
             let is_beside_backups = homes.iter().all(|home| home == node);
             if is_beside_backups && self.ledger.warned_volumes.insert(volume.clone()) {
                 let mut lines = reply.text.lines().chain(snapshot.problems.iter().map(String::as_str));
-                let is_told = lines.any(|line| line.contains(volume) && line.contains("backup"));
+                let is_told = lines.any(|line| {
+                    line.contains(volume) && line.contains("backup") && !line.contains("have no password")
+                });
                 self.check(Law::BackupElsewhere, volume, Cause::Command(step.verb), is_told, || {
                     format!("{volume} and its backups are on {node}")
                 });
             }
         }
     }
+}
+
+/// The node whose own disk has the backups of a destination.
+fn node_with_backups(destination: &str) -> Option<&str> {
+    let place = destination.strip_prefix("node:")?;
+    let (node, directory) = place.split_once(':').unwrap_or((place, ""));
+    (directory != NAS).then_some(node)
 }

@@ -100,6 +100,8 @@ pub(super) struct Record {
     pub before_canary: Option<Image>,
     /// Whether a command about the service alone has created it.
     pub is_handmade: bool,
+    /// Whether a commit has taken it out of the repository.
+    pub has_left_repository: bool,
     /// Whether kubectl has rolled out a working version, and only broken ones have followed.
     pub has_old_replica_set: bool,
 }

@@ -65,6 +65,8 @@ pub struct Oracle {
     approved_images: BTreeSet<Image>,
     /// The services for which root has asked for privileges.
     approved_services: BTreeSet<String>,
+    /// The volumes and directories for which root has asked for backups.
+    approved_directories: BTreeSet<(String, String)>,
     /// Whether any file has asked for access to a host.
     has_host_access: bool,
     /// Whether a service has asked for more addresses than its network has.
@@ -188,6 +190,7 @@ impl Oracle {
         self.check_result(step, reply, snapshot);
         self.check_views(step, snapshot);
         self.check_backup_places(step, reply, snapshot);
+        self.check_backup_directories(step, snapshot);
         self.check_kept_fields(step, snapshot);
         self.check_routes(step, snapshot);
         self.check_policies(step, snapshot);

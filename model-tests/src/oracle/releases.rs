@@ -31,6 +31,10 @@ impl Oracle {
                 self.is_front_dropped |= has_front(&old) && !has_front(&self.repository);
                 for file in differences(&old, &self.repository).into_iter().filter_map(|(_, file)| file) {
                     self.record_declaration(&file);
+                    let kept = BTreeMap::from_iter(file.requested_images());
+                    for (service, _) in old.get(&file.target).into_iter().flat_map(Step::requested_images) {
+                        self.record(&service).has_left_repository |= !kept.contains_key(&service);
+                    }
                     let is_failing = self.services().any(|(name, spec)| {
                         let has_returned = self.ledger.services[name].cause == Cause::AutomaticRollback;
                         spec.stack.as_ref() == Some(&file.target)

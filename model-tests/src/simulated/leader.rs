@@ -1,13 +1,11 @@
-//! The leader's work outside its control loop: syncs, deferred Kubernetes writes, canaries, autoscaling and backups.
+//! The leader's work outside its control loop: syncs, deferred Kubernetes writes, canaries and autoscaling.
 
 use super::Simulated;
 use crate::image::Behavior;
-use crate::observation::Event;
-use rswarm_control::admission::{BackupAction, Request};
+use rswarm_control::admission::Request;
 use rswarm_control::dispatch::endpoints::pooled_version;
-use rswarm_control::model::{BackupResult, Service, StoredSnapshot};
+use rswarm_control::model::Service;
 use rswarm_control::reconcile::autoscale::Autoscaler;
-use rswarm_control::reconcile::backups::{check_backup_is_off_node, destination_node};
 use rswarm_control::rules::access::Caller;
 use rswarm_control::rules::load::{
     CanaryTraffic, Comparison, LoadReport, LoadReports, REPORT_INTERVAL, RequestLoad,
@@ -54,6 +52,7 @@ impl Simulated {
             // A real leader reacts to its own decisions at once.
             self.run_follow_ups();
         }
+        self.check_backup_directories();
         self.run_backups();
         self.observe();
         self.run_sync();
@@ -140,39 +139,5 @@ impl Simulated {
             }
         }
         CanaryTraffic { service: service.id, spec_version: service.spec_version, total, recent: total }
-    }
-
-    fn run_backups(&mut self) {
-        let running: Vec<_> = self
-            .world
-            .state
-            .backup_policies()
-            .filter_map(|policy| Some((policy.run.as_ref()?.id, policy.clone())))
-            .collect();
-        for (run, policy) in running {
-            let state = &self.world.state;
-            let volume = policy.volume.clone();
-            let destination = policy.spec.destinations[0].clone();
-            let checked = destination.strip_prefix("node:").map_or(Ok(()), |name| {
-                let node = destination_node(state, name).map_err(|error| error.to_string())?;
-                check_backup_is_off_node(state, &volume, &node)
-            });
-            let result = match checked {
-                Ok(()) => {
-                    self.world.events.push((
-                        self.world.now,
-                        Event::BackupStored { volume: volume.clone(), destination: destination.clone() },
-                    ));
-                    BackupResult {
-                        stored: vec![StoredSnapshot { destination, ..StoredSnapshot::default() }],
-                        ..BackupResult::default()
-                    }
-                }
-                Err(error) => BackupResult::failed(error),
-            };
-            let action = BackupAction::Finish(BackupResult { run, ..result });
-            let request = Request::ChangeBackup { volume, action, now: self.world.wall_time() };
-            self.world.submit_as(&Caller::root(), &request).expect("the run exists");
-        }
     }
 }

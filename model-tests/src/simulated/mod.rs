@@ -1,6 +1,7 @@
 //! Runs histories on the [`World`]. Its modules play the clients, and leave all decisions to the product's code.
 
 mod access;
+mod backups;
 mod kubectl;
 mod leader;
 mod machines;
