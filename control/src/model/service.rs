@@ -241,8 +241,12 @@ declare! {
 impl ServiceSpec {
     /// Whether this is a container of `compose run` or `run --from`.
     pub fn is_one_off(&self) -> bool {
-        self.labels.contains_key(super::ONE_OFF_SERVICE_LABEL)
-            && self.task.containers.iter().any(|container| container.options.standalone)
+        self.labels.contains_key(super::ONE_OFF_SERVICE_LABEL) && self.is_standalone()
+    }
+
+    /// Whether this is the job of a single container, as `rswarm run` creates it.
+    pub(crate) fn is_standalone(&self) -> bool {
+        self.task.containers.iter().any(|container| container.options.standalone)
     }
 
     /// The priority of the service's tasks.

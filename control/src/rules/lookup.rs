@@ -98,7 +98,8 @@ pub fn find_node(state: &State, text: &str) -> Result<Arc<Node>, Rejection> {
     find_with_descriptions("node", text, candidates.collect(), |_, node| describe(node), |_, _| false)
 }
 
-/// The task that `text` names. `web.1` is the newest live task of that slot, or else the newest task.
+/// The task that `text` names. `web.1` is the newest live task of that slot, or else the newest task. A standalone
+/// container also goes by the name and the ID of its job.
 pub fn find_task(state: &State, text: &str) -> Result<Arc<Task>, Rejection> {
     find_task_preferring(state, text, |_| true)
 }
@@ -139,7 +140,11 @@ fn find_task_preferring(
     let best = best.filter(|task| is_preferred(task) && task.is_live());
     match best.or_else(|| state.tasks().filter(|task| task.name() == name).max_by_key(rank)) {
         Some(task) => Ok(task.clone()),
-        None => find_task_among(state.tasks(), text),
+        None => find_task_among(state.tasks(), text).or_else(|error| {
+            let job = find_service(state, text).ok().filter(|service| service.spec.is_standalone());
+            let task = job.and_then(|job| state.tasks_of(job.id).max_by_key(rank));
+            task.filter(|_| matches!(error, Rejection::NotFound(_))).cloned().ok_or(error)
+        }),
     }
 }
 

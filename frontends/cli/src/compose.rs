@@ -14,7 +14,9 @@ use crate::Context;
 use crate::run::one_off::warn_about_new_files;
 use crate::service::logs::LogOptions;
 use crate::service::ps::{self, PsOptions};
+use crate::service::wait::WaitOptions;
 use crate::stack::build::ComposeBuild;
+use crate::stack::edits::EditSource;
 use crate::stack::file_flags::FileFlags;
 use crate::stack::project_options::ProjectOptions;
 use crate::stack::ps::print_logs;
@@ -120,7 +122,7 @@ impl Compose {
                     .tasks
                     .retain(|task| all || !Task::try_from(task.clone()).is_ok_and(|task| !task.is_live()));
                 if !names {
-                    return ps::print(cx, &mut client, listed, options).await;
+                    return ps::print(cx, &mut client, listed, options.with_ingress_ports()).await;
                 }
                 let tasks: Vec<Task> = rswarm_client::decode_all(listed.tasks)?;
                 let prefix = format!("{project}_");
@@ -149,6 +151,11 @@ impl Compose {
                 };
                 let tty = !no_tty && std::io::stdin().is_terminal() && std::io::stdout().is_terminal();
                 let deployed = selection::fetch_services(&mut client, &[service]).await.unwrap_or_default();
+                let edits =
+                    EditSource { project: &self.project, files: &self.source, wait: &WaitOptions::default() };
+                for service in &deployed {
+                    edits.warn_about_uncopied(cx, &mut client, service).await?;
+                }
                 let start = std::time::Instant::now();
                 options
                     .run(cx, &mut client, &task, command, StreamOptions { interactive: true, tty })

@@ -3,6 +3,7 @@
 //! Inspects an object of any type by name. An exact name or ID takes precedence over another object's ID prefix.
 
 use crate::output::{Value, inspect};
+use crate::stack::short_names::find_container;
 use crate::{Context, Failure, node, pb, view, volume};
 use anyhow::Result;
 use clap::ValueEnum;
@@ -53,7 +54,15 @@ impl Inspect {
         let mut client = cx.client().await?;
         let mut views = Vec::new();
         for name in &self.objects {
-            let view = find(&mut client, self.kind, name).await?;
+            let mut found = find(&mut client, self.kind, name).await;
+            let may_be_container = self.kind.is_none_or(|kind| kind == ObjectKind::Task);
+            if found.is_err()
+                && may_be_container
+                && let Some(container) = find_container(&mut client, name).await
+            {
+                found = find(&mut client, Some(ObjectKind::Task), &format!("{}.1", container.service)).await;
+            }
+            let view = found?;
             views.push(inspect::with_response_age(view, cx.response_age()));
         }
         cx.print(&inspect::print(&views, self.format.as_deref())?)

@@ -3,6 +3,7 @@
 use crate::output::{ListFormat, ListOptions, Struct, Value, filter, units};
 use crate::service::ls::without_digest;
 use crate::service::ps::{HostPorts, fetch_host_ports};
+use crate::stack::short_names::{NamedContainer, named_containers};
 use crate::{Context, pb};
 use anyhow::Result;
 use rswarm_client::decode_all;
@@ -22,6 +23,9 @@ pub struct Ps {
     /// Do not truncate commands
     #[arg(long)]
     no_trunc: bool,
+    /// The containers that the filter `name` also finds by their `container_name`.
+    #[arg(skip)]
+    named: Vec<NamedContainer>,
 }
 
 pub const LISTING: ListFormat = ListFormat {
@@ -53,6 +57,9 @@ impl Ps {
         let states = ["created", "running", "exited", "paused", "restarting", "removing", "dead"];
         filter::validate_values(filters, "status", &states)?;
         filter::validate_values(filters, "health", &["starting", "healthy", "unhealthy", "none"])?;
+        if filter::values(filters, "name").next().is_some() {
+            self.named = named_containers();
+        }
         let mut client = cx.client().await?;
         let nodes = vec![client.resolve_node_name("self").await?];
         let tasks = client.tasks(pb::ListTasksRequest { nodes, ..Default::default() }).await?.tasks;
@@ -72,9 +79,7 @@ impl Ps {
             let container = task.spec.containers.first();
             (show_all || state(task) == "running")
                 && filter::matches_any(filters, "id", |id| task.id.to_string().starts_with(id))
-                && [task.name(), format!("{}.{}", task.name(), task.id)]
-                    .iter()
-                    .any(|it| names.matches_container(it))
+                && self.names_of(task).iter().any(|name| names.matches_container(name))
                 && filter::matches_any(filters, "status", |value| state(task).eq_ignore_ascii_case(value))
                 && filter::matches_any(filters, "health", |value| {
                     health_status(task).eq_ignore_ascii_case(value)
@@ -90,6 +95,13 @@ impl Ps {
         tasks.sort_by_key(|task| std::cmp::Reverse(task.meta.number));
         let rows: Vec<Struct> = tasks.iter().map(|task| self.table_row(task, ports, now_ms)).collect();
         LISTING.print(&rows, "ID", &self.list)
+    }
+
+    fn names_of(&self, task: &Task) -> Vec<String> {
+        let named = self.named.iter().filter(|container| container.service == task.service_name);
+        let mut names = vec![task.name(), format!("{}.{}", task.name(), task.id)];
+        names.extend(named.map(|container| container.name.clone()));
+        names
     }
 
     fn table_row(&self, task: &Task, ports: &HostPorts, now_ms: u64) -> Struct {

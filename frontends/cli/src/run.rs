@@ -2,6 +2,7 @@
 
 pub mod job;
 pub mod one_off;
+pub mod volumes;
 
 use super::context::Context;
 use super::failure::Failure;
@@ -18,6 +19,7 @@ use rswarm_deploy::stack::one_off::{OneOff, check_support};
 use rswarm_formats::short;
 use std::sync::Arc;
 use std::time::Duration;
+use volumes::VolumeArg;
 
 /// Run a container to completion and show its output
 ///
@@ -47,9 +49,8 @@ pub struct Run {
     #[arg(long, value_name = "KEYS", default_value = DEFAULT_DETACH_KEYS)]
     detach_keys: KeySequence,
     /// Mount a volume or a host directory; Docker's short form of --mount
-    #[arg(short, long = "volume", value_name = "[SOURCE:]TARGET[:ro]", value_parser = short::parse_volume,
-          hide = true)]
-    volumes: Vec<Mount>,
+    #[arg(short, long = "volume", value_name = "[SOURCE:]TARGET[:ro]", hide = true)]
+    volumes: Vec<VolumeArg>,
     /// Mount a tmpfs; Docker's short form of --mount
     #[arg(long, value_name = "TARGET[:size=BYTES]", value_parser = short::parse_tmpfs, hide = true)]
     tmpfs: Vec<Mount>,
@@ -96,7 +97,6 @@ fn reject_service_options(arg: Arg) -> Arg {
 impl Run {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let networks = self.what.networks().to_vec();
-        let mounts = [self.volumes, self.tmpfs].concat();
         let session = Session {
             is_detached: self.detach,
             forwards_signals: self.sig_proxy,
@@ -115,13 +115,16 @@ impl Run {
             let service = expand_name(cx, &mut client, &service).await?;
             let mut job = OneOff::from_service(&mut client, &service).await?;
             override_service(&mut job, self.what)?;
+            let volumes = self.volumes.into_iter().map(|volume| volume.into_mount(cx));
+            let mounts = [volumes.collect::<Result<_, _>>()?, self.tmpfs].concat();
             one_off::add_mounts(&mut client, &mut job, mounts).await?;
             return one_off::run(cx, &mut client, job, networks, session).await;
         }
 
         let mut spec = into_standalone_job(self.what.into_spec()?);
-        main_container(Arc::make_mut(&mut spec.task)).mounts.extend(mounts);
         let mut client = cx.client().await?;
+        volumes::add_to_job(cx, &mut client, &mut spec, self.volumes).await?;
+        main_container(Arc::make_mut(&mut spec.task)).mounts.extend(self.tmpfs);
         let created = job::create(cx, &mut client, &mut spec, networks, &session).await?;
         job::follow(cx, &mut client, &spec, created, session).await
     }

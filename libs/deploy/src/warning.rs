@@ -71,6 +71,8 @@ pub enum Warning {
     VolumeReused { path: String, volume: String },
     /// A restart cannot copy a path, because the files now mount it differently.
     MountNotRefreshed { service: String, target: String },
+    /// A container lacks the local edits of these paths in it.
+    EditsNotCopied { service: String, targets: Vec<String> },
     /// A nested volume hides files in the volume around it.
     FilesHidden { path: String, volume: String, outer: String, files: PathSample },
     /// A writable path is inside another mounted path, under a different spelling.
@@ -193,6 +195,12 @@ impl fmt::Display for Warning {
             Self::MountNotRefreshed { service, target } => write!(
                 f,
                 "{service} keeps the deployed files in {target}, because that mount has changed; `rswarm up` applies it"
+            ),
+            Self::EditsNotCopied { service, targets } => write!(
+                f,
+                "{service} does not have your edits of {}, because mounted files are copies; `rswarm restart \
+                 {service}` copies them",
+                targets.join(", ")
             ),
             Self::FilesHidden { path, volume, outer, files } => {
                 write!(f, "{path} is now volume {volume}, which hides files in volume {outer}: {files}")

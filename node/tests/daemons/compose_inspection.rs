@@ -41,6 +41,11 @@ fn compose_commands_reach_the_replicas_of_their_own_project() {
     let exec = nodes[0].rswarm_with(&["exec", "postgres", "/rswarm", "--version"], &in_project);
     assert!(exec.code == 0 && exec.err.contains("shop_db.1"), "{exec}");
 
+    let ports = compose("ps --format {{.Ports}} web").success();
+    assert!(
+        ports.lines().count() == 2 && ports.lines().all(|line| line.contains("*:8080->80/tcp")),
+        "{ports}"
+    );
     assert_eq!(compose("port web 80").success(), "0.0.0.0:8080\n");
     assert_eq!(compose("port --protocol udp --index 2 web 53").success(), "127.0.0.1:5353\n");
     compose("port web 53").rejected(1, &["does not publish port 53/tcp", "53/udp"]);

@@ -110,3 +110,79 @@ fn stopped_services_start_again_and_those_at_zero_do_not() {
     assert_eq!(services(&node), "web=0/0");
     assert_eq!(volumes(&node), "orders");
 }
+
+#[test]
+fn a_container_name_works_in_the_commands_for_containers() {
+    let Some(sandbox) = Sandbox::open() else { return };
+    let node = sandbox.manager("n1");
+    let text = "name: shop\nservices: {db: {image: rswarm/demo, container_name: postgres, restart: always}}";
+    let shop = File::new(&node, "compose.yaml", text);
+    let in_project = [("COMPOSE_FILE", shop.path.to_str().expect("a path"))];
+    let run = |line: &str| node.rswarm_with(&line.split(' ').collect::<Vec<_>>(), &in_project);
+    run("stop postgres").rejected(1, &["not deployed"]);
+    shop.compose("up").success();
+
+    let id = run("ps -q -f name=^postgres$").success();
+    assert_eq!(id, shop.compose("ps -q db").success());
+    assert_eq!(id, run("inspect --format {{.ID}} postgres").success());
+    assert!(run("logs postgres").success().contains("HTTP on port 80"));
+    assert_eq!(run("pause postgres").success(), "postgres\n");
+    assert_eq!(run("unpause postgres").success(), "postgres\n");
+
+    for stop in ["stop postgres", "kill postgres"] {
+        assert_eq!(run(stop).success(), "postgres\n");
+        assert_eq!(shop.compose("ps -q").success(), "");
+        run("restart postgres").success();
+        assert_eq!(services(&node), "db=1/1");
+    }
+}
+
+#[test]
+fn a_detached_container_goes_by_its_name_and_by_the_id_that_run_prints() {
+    let Some(sandbox) = Sandbox::open() else { return };
+    let node = sandbox.manager("n1");
+    let id = node.rswarm(&["run", "-d", "rswarm/demo"]).success();
+    node.rswarm(&["run", "-d", "--name", "console", "rswarm/demo"]).success();
+    node.rswarm(&["service", "create", "--name", "web", "rswarm/demo"]).success();
+    node.until("all run", |node| node.rswarm(&["ps", "-q"]).success().lines().count() == 3);
+
+    for name in [id.trim(), "console"] {
+        node.rswarm(&["exec", name, "/rswarm", "--version"]).success();
+        node.rswarm(&["stop", name]).success();
+    }
+    node.rswarm(&["stop", "web"]).rejected(1, &["no such task"]);
+    node.until("two have stopped", |node| {
+        node.rswarm(&["ps", "--format", "{{.Names}}"]).success() == "web.1\n"
+    });
+}
+
+#[test]
+fn run_creates_a_missing_directory_only_if_it_can_only_mean_this_node() {
+    let Some(sandbox) = Sandbox::open() else { return };
+    let node = sandbox.manager("n1");
+    let run = |source: &str| {
+        node.rswarm(&[
+            "run",
+            "-v",
+            &format!("{source}:/out"),
+            "--entrypoint",
+            "/rswarm",
+            "rswarm/demo",
+            "--",
+            "--version",
+        ])
+    };
+    let alone = sandbox.path("alone");
+    run(alone.to_str().expect("a path")).success();
+    assert!(alone.is_dir());
+
+    let to_root = "../".repeat(std::env::current_dir().expect("a directory").components().count());
+    let relative = sandbox.path("relative");
+    fs::create_dir(&relative).expect("a directory");
+    run(&format!("{to_root}{}", relative.display())).success();
+
+    let constrained = sandbox.path("constrained");
+    let volume = format!("{}:/out", constrained.display());
+    let output = node.rswarm(&["run", "--constraint", "node.role==manager", "-v", &volume, "rswarm/demo"]);
+    assert!(output.code != 0 && !constrained.exists(), "{output}");
+}

@@ -317,3 +317,39 @@ fn every_rollback_keeps_a_file_that_the_container_has_changed() {
         shop.write(file, "1");
     }
 }
+
+#[test]
+fn exec_names_the_edits_that_the_container_lacks() {
+    let Some(sandbox) = Sandbox::open() else { return };
+    let node = sandbox.manager("n1");
+    let project =
+        Project::new(&node, &node, "'./app:/app', './export:/export', './site.conf:/etc/site.conf:ro'");
+    project.write("app/main.py", "one");
+    project.write("site.conf", "one");
+    project.run("up").success();
+
+    let file = project.directory.join("compose.yaml");
+    let in_project = [("COMPOSE_FILE", file.to_str().expect("a path"))];
+    let warnings = || {
+        let [compose, plain] = [&["compose", "exec"][..], &["exec"]].map(|command| {
+            let output = node.rswarm_with(&[command, &["web", "/rswarm", "--version"]].concat(), &in_project);
+            assert_eq!(output.code, 0, "{output}");
+            output.err.lines().filter(|line| line.contains("edits")).collect::<String>()
+        });
+        assert_eq!(compose, plain);
+        compose
+    };
+    project.write("app/main.py", "one");
+    project.write("app/__pycache__/main.pyc", "cache");
+    assert_eq!(warnings(), "");
+
+    project.write("app/main.py", "two");
+    project.write("export/dump", "rows");
+    project.write("site.conf", "two");
+    let warning = warnings();
+    assert!(warning.contains("/etc/site.conf, /app/main.py, /export/dump"), "{warning}");
+
+    node.rswarm_with(&["restart", "shop_web"], &in_project).success();
+    assert_eq!(project.read("/export/dump"), "rows");
+    assert_eq!(warnings(), "");
+}

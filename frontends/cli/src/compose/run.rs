@@ -2,6 +2,7 @@
 
 use crate::run::job::Session;
 use crate::run::one_off;
+use crate::run::volumes::VolumeArg;
 use crate::service::endpoint_flags::PublishedPorts;
 use crate::service::env_file;
 use crate::service::flags::{EnvVarArg, ShellWords, parse_shell_words, set_env};
@@ -148,10 +149,6 @@ impl ComposeRun {
 
         let container = one_off::container(&mut job);
         variables.into_iter().for_each(|variable| set_env(&mut container.env, variable));
-        container
-            .options
-            .created_sources
-            .extend(mounts.iter().filter_map(Mount::writable_data_path).map(str::to_owned));
         self.process.set_command(container, lacks_entrypoint, command)?;
         self.process.apply(container);
         one_off::add_mounts(&mut client, &mut job, mounts).await?;
@@ -190,18 +187,11 @@ impl ComposeRun {
         for text in &self.volumes {
             let invalid = |reason: &str| Failure::usage_error(format!("invalid --volume `{text}`: {reason}"));
             let resolved = match text.split_once(':') {
-                Some((source, _)) if source.starts_with('.') && cx.is_remote() => {
-                    let failure = invalid("the cluster cannot mount a path of this machine");
-                    return Err(failure.with_help("pipe the data through standard input or output").into());
-                }
-                Some((source, rest)) if source.starts_with('.') => {
-                    let path = std::fs::canonicalize(source).or_else(|_| std::path::absolute(source))?;
-                    format!("{}:{rest}", path.display())
-                }
                 Some((source, rest)) => format!("{}:{rest}", volume_name(cx, files, project, source)?),
                 None => text.clone(),
             };
-            mounts.push(short::parse_volume(&resolved).map_err(|reason| invalid(&reason))?);
+            let volume: VolumeArg = resolved.parse().map_err(|reason: String| invalid(&reason))?;
+            mounts.push(volume.into_mount(cx)?);
         }
         Ok(mounts)
     }

@@ -29,6 +29,7 @@ pub async fn add_mounts(client: &mut Client, one_off: &mut OneOff, mounts: Vec<M
         mounts.iter().any(|mount| mount.writable_data_path().or(mount.read_only_data_path()).is_some());
     let container = container(one_off);
     for mount in mounts {
+        container.options.created_sources.extend(mount.writable_data_path().map(str::to_owned));
         container.mounts.retain(|other| other.target() != mount.target());
         container.options.configs.retain(|file| file.target != mount.target());
         container.options.secrets.retain(|file| file.target != mount.target());

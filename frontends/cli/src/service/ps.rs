@@ -34,6 +34,8 @@ pub struct PsOptions {
     /// Show each task's reservations and current usage
     #[arg(long)]
     usage: bool,
+    #[arg(skip)]
+    has_ingress_ports: bool,
 }
 
 pub const LISTING: ListFormat = ListFormat {
@@ -82,6 +84,11 @@ impl Ps {
 }
 
 impl PsOptions {
+    /// Lists all published ports, as Compose does. Swarm lists only those in host mode.
+    pub fn with_ingress_ports(self) -> Self {
+        Self { has_ingress_ports: true, ..self }
+    }
+
     pub fn validate_filters(&self) -> Result<()> {
         filter::validate_keys(&self.list.filters, &["id", "name", "node", "desired-state"])?;
         // `accepted` never matches a task here, but is allowed because Docker allows it as a filter value.
@@ -113,7 +120,9 @@ pub async fn print(
     } else {
         None
     };
-    let ports = fetch_host_ports(client, &tasks).await?;
+    let modes: &[PortMode] =
+        if options.has_ingress_ports { &[PortMode::Ingress, PortMode::Host] } else { &[PortMode::Host] };
+    let ports = fetch_ports(client, &tasks, modes).await?;
     let node_info = NodeInfo {
         names_by_id: response.node_names,
         lost_ids: response.lost_nodes.into_iter().collect(),
@@ -142,15 +151,20 @@ pub type HostPorts = BTreeMap<ServiceId, String>;
 
 /// Fetches the host-mode ports of the services that have running tasks.
 pub async fn fetch_host_ports(client: &mut Client, tasks: &[Task]) -> Result<HostPorts> {
+    fetch_ports(client, tasks, &[PortMode::Host]).await
+}
+
+async fn fetch_ports(client: &mut Client, tasks: &[Task], modes: &[PortMode]) -> Result<HostPorts> {
     if !tasks.iter().any(|task| task.observed == Observed::Running) {
         return Ok(HostPorts::new());
     }
     // A task may outlive its service, so list all services instead of requesting them by ID.
     let services: Vec<Service> = decode_all(client.services(&[]).await?.services)?;
-    Ok(services
-        .iter()
-        .map(|service| (service.id, super::ls::format_ports(service, PortMode::Host)))
-        .collect())
+    let describe = |service: &Service| {
+        let lists = modes.iter().map(|mode| super::ls::format_ports(service, *mode));
+        lists.filter(|list| !list.is_empty()).collect::<Vec<_>>().join(", ")
+    };
+    Ok(services.iter().map(|service| (service.id, describe(service))).collect())
 }
 
 /// The resources that running tasks use, by task id.

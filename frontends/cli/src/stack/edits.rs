@@ -1,4 +1,5 @@
-//! Gives the edits of mounted files to the services and cron jobs that `restart` or `compose start` acts on.
+//! Gives the edits of mounted files to the services and cron jobs that `restart` or `compose start` acts on, and
+//! tells the user of `exec` about those that a container lacks.
 
 use super::file_flags::FileFlags;
 use super::frontend::TerminalFrontend;
@@ -12,8 +13,13 @@ use rswarm_control::model::{CronJob, Service, ServiceSpec, Upload};
 use rswarm_deploy::failure::is_denied;
 use rswarm_deploy::stack::refresh::{Edits, Uploads};
 use rswarm_deploy::stack::source::ProjectSource;
+use rswarm_deploy::stack::uncopied_edits;
 use rswarm_formats::compose::service_name;
 use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// How long the search for edits may hold up `exec`.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The options that lead to a project's files.
 pub struct EditSource<'o> {
@@ -69,6 +75,25 @@ impl<'o> EditSource<'o> {
             }
         }
         Ok(edits)
+    }
+
+    /// Warns if a command in `service` would read older files than the project's directory has. It is silent if that
+    /// cannot be found out, as without a leader or the right to deploy.
+    pub async fn warn_about_uncopied(
+        &self,
+        cx: &mut Context,
+        client: &mut Client,
+        service: &Service,
+    ) -> Result<()> {
+        let project = compose_project(service).filter(|_| may_mount_local_files(&service.spec));
+        let Some(project) = project.filter(|_| !self.project.reads_stdin()) else { return Ok(()) };
+        let Some(source) = self.open_project(cx, project, &[&service.spec]) else { return Ok(()) };
+
+        let search = tokio::time::timeout(SEARCH_TIMEOUT, uncopied_edits(client, source, project, service));
+        if let Ok(Ok(Some(warning))) = search.await {
+            cx.print_warnings(&[warning.to_string()])?;
+        }
+        Ok(())
     }
 
     /// Copies the files that services mount into the cluster, or warns that it cannot. Returns the uploads by project.

@@ -11,7 +11,7 @@ use std::path::PathBuf;
 const NAME_ID: &str = "project_name";
 
 /// The options that name a project.
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Default, clap::Args)]
 pub struct ProjectOptions {
     /// Compose file, or `-` for standard input; several are merged [default: COMPOSE_FILE, or compose.yaml and
     /// compose.override.yaml, in this or a parent directory]
@@ -36,6 +36,11 @@ impl ProjectOptions {
     /// Whether the command line has the project's name, and none of its files.
     pub fn has_only_name(&self) -> bool {
         self.name.is_some() && self.files.is_empty()
+    }
+
+    /// Whether a file comes from standard input, and so can be read only once.
+    pub fn reads_stdin(&self) -> bool {
+        self.files.iter().any(|file| file.as_os_str() == "-")
     }
 
     /// Opens the project's Compose files and determines its name. The `services` are enabled regardless of their

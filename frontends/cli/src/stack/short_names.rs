@@ -11,10 +11,22 @@ use rswarm_deploy::stack::source::{FileOptions, ProjectSource};
 use rswarm_formats::compose::service_name;
 use std::io::Write as _;
 
+/// A service with a `container_name`, which therefore has one container.
+#[derive(Debug)]
+pub struct NamedContainer {
+    pub name: String,
+    /// The service's full name.
+    pub service: String,
+    pub project: String,
+}
+
 /// Adds the current project's prefix to a service or task name, so that `web.1` becomes `shop_web.1`. A service named
-/// exactly `web` takes precedence, with a warning if both exist.
+/// exactly `web` takes precedence, with a warning if both exist. A `container_name` stands for its service.
 pub async fn expand_name(cx: &mut Context, client: &mut Client, text: &str) -> Result<String> {
-    let Some((key, service)) = resolve_in_project(text) else { return Ok(text.to_owned()) };
+    let Some((key, service)) = resolve_in_project(text) else {
+        let container = find_container(client, text).await;
+        return Ok(container.map_or_else(|| text.to_owned(), |container| container.service));
+    };
     if !is_service(client, key).await {
         return Ok(service + &text[key.len()..]);
     }
@@ -25,9 +37,8 @@ pub async fn expand_name(cx: &mut Context, client: &mut Client, text: &str) -> R
 }
 
 /// Like [`expand_name`], but resolves a service to its first running task, and prints that task's name to stderr.
-/// A name that is neither may be the `container_name` of one of the project's services.
 pub async fn expand_to_task(cx: &mut Context, client: &mut Client, text: &str) -> Result<String> {
-    let mut name = expand_name(cx, client, text).await?;
+    let name = expand_name(cx, client, text).await?;
     // A name with a dot is a task, because service names have none. Check local tasks before services, because that
     // needs no leader.
     let is_task = name.contains('.') || find_running_task(client, &name).await.as_ref() == Some(&name);
@@ -35,12 +46,32 @@ pub async fn expand_to_task(cx: &mut Context, client: &mut Client, text: &str) -
         return Ok(name);
     }
     if name == text && !is_service(client, &name).await {
-        let Some(service) = service_with_container_name(text) else { return Ok(name) };
-        name = service;
+        return Ok(name);
     }
     let task = first_running_task(client, &name).await?;
     writeln!(cx.err, "Using task {task} of service `{name}`.")?;
     Ok(task)
+}
+
+/// The running task of the container with this `container_name`. Any other text stays as it is.
+pub async fn expand_container_name(client: &mut Client, text: &str) -> Result<String> {
+    match find_container(client, text).await {
+        Some(container) => first_running_task(client, &container.service).await,
+        None => Ok(text.to_owned()),
+    }
+}
+
+/// The container of the current project that has this `container_name`, unless a service has that name.
+pub async fn find_container(client: &mut Client, name: &str) -> Option<NamedContainer> {
+    let container = named_containers().into_iter().find(|container| container.name == name)?;
+    (container.service == name || !is_service(client, name).await).then_some(container)
+}
+
+/// The full name of a task's service, if the current project declares that.
+pub fn project_service_of(task: &str) -> Option<String> {
+    let (project, keys) = ProjectSource::open(&[], &FileOptions::default()).ok()?.name_and_services()?;
+    let (service, _) = task.rsplit_once('.')?;
+    keys.iter().map(|key| service_name(&project, key)).find(|name| name == service)
 }
 
 /// The name of a service's first running task.
@@ -100,19 +131,21 @@ fn resolve_in_project(text: &str) -> Option<(&str, String)> {
     Some((key, service_name(&project, key)))
 }
 
-/// The full name of the current project's service with this `container_name`.
-fn service_with_container_name(name: &str) -> Option<String> {
+/// The services of the current project that have a `container_name`.
+pub fn named_containers() -> Vec<NamedContainer> {
     let options = FileOptions { profiles: vec!["*".to_owned()], ..FileOptions::default() };
-    let mut source = ProjectSource::open(&[], &options).ok()?;
+    let Ok(mut source) = ProjectSource::open(&[], &options) else { return Vec::new() };
     let mut ignored_warnings = Vec::new();
-    let project = source.name(&mut ignored_warnings).ok()?;
+    let Ok(project) = source.name(&mut ignored_warnings) else { return Vec::new() };
     source.set_name(&project);
-    let root = source.load(&mut ignored_warnings).ok()?.root;
+    let Ok(loaded) = source.load(&mut ignored_warnings) else { return Vec::new() };
 
-    root.get("services")?.entries().iter().find_map(|(key, service)| {
-        let is_match = service.get("container_name")?.text()? == name;
-        is_match.then(|| service_name(&project, &key.name))
-    })
+    let services = loaded.root.get("services").into_iter().flat_map(|services| services.entries());
+    let containers = services.filter_map(|(key, service)| {
+        let name = service.get("container_name")?.text()?.to_owned();
+        Some(NamedContainer { name, service: service_name(&project, &key.name), project: project.clone() })
+    });
+    containers.collect()
 }
 
 async fn is_service(client: &mut Client, name: &str) -> bool {

@@ -2,9 +2,14 @@
 
 use super::input::{FlowControlCredit, forward_stdin};
 use super::{input_message, open_task_stream, relay_output};
+use crate::compose::selection::fetch_services;
 use crate::output::raw_mode::{RawModeGuard, window_size};
 use crate::service::env_file;
 use crate::service::flags::EnvVarArg;
+use crate::service::wait::WaitOptions;
+use crate::stack::edits::EditSource;
+use crate::stack::file_flags::FileFlags;
+use crate::stack::project_options::ProjectOptions;
 use crate::stack::short_names;
 use crate::{Client, Context, Failure, IntoMessage, SilentExit, pb};
 use anyhow::{Context as _, Result, bail};
@@ -67,6 +72,14 @@ impl Exec {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let mut client = cx.client().await?;
         let task = short_names::expand_to_task(cx, &mut client, &self.task).await?;
+        if let Some(service) = short_names::project_service_of(&task) {
+            let project = ProjectOptions::default();
+            let edits =
+                EditSource { project: &project, files: &FileFlags::default(), wait: &WaitOptions::default() };
+            for service in fetch_services(&mut client, &[service]).await.unwrap_or_default() {
+                edits.warn_about_uncopied(cx, &mut client, &service).await?;
+            }
+        }
         self.options.run(cx, &mut client, &task, self.command, self.streams).await
     }
 }

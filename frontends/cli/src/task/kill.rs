@@ -1,6 +1,8 @@
 //! `rswarm kill web.1`
 
 use super::send;
+use crate::compose::lifecycle::stop_container;
+use crate::stack::short_names::{expand_container_name, find_container};
 use crate::{Context, pb};
 use anyhow::Result;
 use rswarm_control::model::signal_number;
@@ -19,12 +21,19 @@ pub struct Kill {
 }
 
 impl Kill {
-    /// Runs the command. The cluster treats a killed task like any other that exits.
+    /// Runs the command. The cluster treats a killed task like any other that exits, but as in Docker, a container that
+    /// is killed by its `container_name` stays stopped.
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let mut client = cx.client().await?;
         cx.run_for_each(&self.tasks, async |cx, task| {
+            if Some(self.signal) == signal_number("KILL")
+                && let Some(container) = find_container(&mut client, task).await
+            {
+                stop_container(cx, &mut client, &container, Some(0)).await?;
+                return Ok(writeln!(cx.out, "{task}")?);
+            }
             let request = pb::TaskActionRequest {
-                task: task.to_owned(),
+                task: expand_container_name(&mut client, task).await?,
                 what: What::Kill.into(),
                 signal: self.signal,
                 ..Default::default()

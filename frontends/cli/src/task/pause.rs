@@ -2,6 +2,7 @@
 
 use super::request_task_action;
 use crate::Context;
+use crate::stack::short_names::expand_container_name;
 use anyhow::Result;
 use rswarm_proto::v1::task_action_request::What;
 use std::io::Write as _;
@@ -37,7 +38,8 @@ impl Unpause {
 async fn run_task_action(cx: &mut Context, tasks: &[String], action: What) -> Result<()> {
     let mut client = cx.client().await?;
     cx.run_for_each(tasks, async |cx, task| {
-        request_task_action(&mut client, task, action).await?;
+        let expanded = expand_container_name(&mut client, task).await?;
+        request_task_action(&mut client, &expanded, action).await?;
         Ok(writeln!(cx.out, "{task}")?)
     })
     .await

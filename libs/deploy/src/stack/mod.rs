@@ -18,6 +18,7 @@ mod scan;
 pub mod source;
 mod specs;
 mod stored;
+mod uncopied;
 mod upload;
 mod validate;
 
@@ -28,6 +29,7 @@ pub use prepare::{Caller, Options, Prepared, prepare};
 pub use request::{ResolveImage, request};
 pub use specs::all_specs;
 pub use stored::StoredSource;
+pub use uncopied::uncopied_edits;
 pub use upload::ConflictAction;
 pub use validate::validate;
 

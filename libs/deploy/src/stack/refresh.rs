@@ -132,7 +132,7 @@ impl Edits {
 }
 
 /// The local path behind a deployed mount, if the files still declare that mount.
-fn same_source<'a>(deployed: &Mount, declared: &'a Mount) -> Option<&'a String> {
+pub(super) fn same_source<'a>(deployed: &Mount, declared: &'a Mount) -> Option<&'a String> {
     let Mount::Volume { source, upload: old, .. } = deployed else { return None };
     let (volume, new) = declared.upload()?;
     // The volume of a path that was absent has no upload.

@@ -3,7 +3,9 @@
 use anyhow::{Context as _, Result, anyhow, bail};
 use ignore::{DirEntry, WalkBuilder};
 use rswarm_control::model::Upload;
-use rswarm_system::manifest::{BYTES_MAX, Content, Entry, FILES_MAX, Manifest, hash};
+use rswarm_system::manifest::{
+    BYTES_MAX, Content, Entry, FILES_MAX, Manifest, hash, is_placeholder, is_volatile,
+};
 use std::collections::{BTreeMap, HashSet};
 use std::fs::{self, File, Metadata};
 use std::os::unix::fs::MetadataExt as _;
@@ -13,6 +15,9 @@ use std::path::{Path, PathBuf};
 const IGNORE_FILE: &str = ".rswarmignore";
 /// The manifest entry for a directory that is created in the cluster but has no local counterpart.
 const VIRTUAL_DIRECTORY: Entry = Entry { content: Content::Directory, mode: 0o755, owner: (0, 0) };
+
+/// The most that a search for edits reads, since a command waits for it.
+const COMPARED_BYTES_MAX: u64 = 64 << 20;
 
 /// The files found under one mounted path.
 #[derive(Default)]
@@ -166,6 +171,46 @@ pub(super) fn find_modified_after(
     let root = root.canonicalize().ok()?;
     let mut files = walk_files(&root, mount_points).take(FILES_MAX).flatten();
     files.find(|(_, _, it)| it.is_file() && millis(it) > time_ms.into()).map(|(_, name, _)| name)
+}
+
+/// Finds a file of a mounted path that differs from `deployed`, among those that have changed since `time_ms`. The name
+/// is empty if the path is itself that file.
+pub(super) fn find_edit(
+    project: &Path,
+    path: &str,
+    mount_points: &BTreeMap<String, bool>,
+    deployed: &Manifest,
+    time_ms: u64,
+) -> Option<String> {
+    let root = project.join(path).canonicalize().ok()?;
+    if root.is_dir() && is_ignored(project, path) {
+        return None;
+    }
+    // Unlike the modification time, this is also new for a file that was moved here or unpacked.
+    let changed_at =
+        |file: &Metadata| i128::from(file.ctime()) * 1000 + i128::from(file.ctime_nsec()) / 1_000_000;
+    let mut budget = COMPARED_BYTES_MAX;
+    for (file, name, metadata) in walk_files(&root, mount_points).take(FILES_MAX).flatten() {
+        let is_recent = metadata.is_file() && changed_at(&metadata) > time_ms.into();
+        if !is_recent || is_volatile(&name) || is_placeholder(&name) {
+            continue;
+        }
+
+        let key = if name.is_empty() { Upload::SINGLE_FILE_NAME } else { &name };
+        let is_edited = match deployed.entries.get(key).map(|entry| &entry.content) {
+            Some(content @ Content::File { size, .. }) if *size == metadata.len() => {
+                let Some(left) = budget.checked_sub(*size) else { continue };
+                budget = left;
+                File::open(file).and_then(hash).is_ok_and(|local| local != *content)
+            }
+            // An empty file replaces nothing in a volume.
+            _ => metadata.len() > 0,
+        };
+        if is_edited {
+            return Some(name);
+        }
+    }
+    None
 }
 
 /// The files that are not ignored, each with its path below `root`.
