@@ -181,7 +181,7 @@ impl MergeTarget {
         remove(&staging)?;
         fs::create_dir_all(&staging)?;
         let applied = self
-            .apply(&tree, store, &plan, [&base, &new])
+            .apply(&tree, store, spec, &plan, [&base, &new])
             .and_then(|()| self.write(LAST_MERGE_FILE, &serde_json::to_vec(&last)?));
         remove(&staging)?;
         applied.map(|()| conflicts)
@@ -191,6 +191,7 @@ impl MergeTarget {
         &self,
         tree: &Tree,
         store: &Store,
+        spec: &Upload,
         plan: &MergePlan,
         [base, new]: [&Manifest; 2],
     ) -> io::Result<()> {
@@ -211,8 +212,16 @@ impl MergeTarget {
             let removed = if *with_contents { tree.remove(path) } else { tree.remove_if_empty(path) };
             removed.map_err(|error| error_with_path(path, &error))?;
         }
-        for (number, (path, _)) in plan.writes.iter().enumerate() {
-            tree.move_into_place(&staged(number), path).map_err(|error| error_with_path(path, &error))?;
+        for (number, (path, entry)) in plan.writes.iter().enumerate() {
+            let is_mounted_file = spec.is_file
+                && path == Upload::SINGLE_FILE_NAME
+                && matches!(entry.content, Content::File { .. });
+            let written = if is_mounted_file {
+                tree.overwrite(&staged(number), path, entry)
+            } else {
+                tree.move_into_place(&staged(number), path)
+            };
+            written.map_err(|error| error_with_path(path, &error))?;
         }
         tree.sync()?;
         fs::rename(self.records_dir.join(JOURNAL_FILE), self.records_dir.join(BASE_FILE))

@@ -2,8 +2,8 @@
 
 use super::manifest::{Content, Entry, Manifest, hash, split};
 use rustix::fs::{
-    AtFlags, CWD, Dir, FileType, Gid, Mode, OFlags, ResolveFlags, Uid, fchmod, fchown, open, openat, openat2,
-    readlinkat, renameat, statat, syncfs, unlinkat,
+    AtFlags, CWD, Dir, FileType, Gid, Mode, OFlags, RenameFlags, ResolveFlags, Uid, fchmod, fchown, open,
+    openat, openat2, readlinkat, renameat, renameat_with, statat, syncfs, unlinkat,
 };
 use rustix::io::Errno;
 use std::fs::File;
@@ -109,6 +109,33 @@ impl Tree {
     pub(super) fn move_into_place(&self, staged: &Path, path: &str) -> io::Result<()> {
         let (parent, name) = self.open_parent(path)?.ok_or(Errno::NOENT)?;
         Ok(renameat(CWD, staged, parent, name)?)
+    }
+
+    /// Gives a file the contents of `staged`, and keeps its inode, which running containers may have mounted. While that
+    /// is rewritten, the staged file takes its place, so that a crash leaves a complete version at `path`.
+    pub(super) fn overwrite(&self, staged: &Path, path: &str, entry: &Entry) -> io::Result<()> {
+        let (parent, name) = self.open_parent(path)?.ok_or(Errno::NOENT)?;
+        let mut contents = File::open(staged)?;
+        let exchange = || renameat_with(CWD, staged, &parent, name, RenameFlags::EXCHANGE);
+        match exchange() {
+            // There is no file yet, or the file system cannot exchange two.
+            Err(Errno::NOENT | Errno::INVAL) => return self.move_into_place(staged, path),
+            exchanged => exchanged?,
+        }
+        if !staged.symlink_metadata()?.is_file() {
+            return Ok(());
+        }
+
+        let mut mounted = match File::options().write(true).open(staged) {
+            // A running program keeps its old file.
+            Err(error) if error.kind() == io::ErrorKind::ExecutableFileBusy => return Ok(()),
+            opened => opened?,
+        };
+        let size = io::copy(&mut contents, &mut mounted)?;
+        mounted.set_len(size)?;
+        set_metadata(&mounted, entry)?;
+        mounted.sync_all()?;
+        Ok(exchange()?)
     }
 
     /// Gives a file or a directory the entry's mode and owner.
