@@ -54,6 +54,18 @@ fn a_stopped_project_runs_nothing_and_repeats_no_migration() {
 }
 
 #[test]
+fn starting_a_stopped_project_tries_its_failed_migration_again() {
+    for options in ["", "job"] {
+        let mut shop = Shop::after(&format!(
+            "up shop web=1 migrate=2-crash {options}; wait 5; compose-stop shop; wait 5"
+        ));
+        let started = shop.run("compose-start shop");
+        assert!(started.contains("ends: Failed"), "the command waits for a new attempt");
+        assert_eq!(shop.exit(), Exit::Failed);
+    }
+}
+
+#[test]
 fn start_leaves_a_suspended_cron_job_alone() {
     let mut shop = Shop::after("up shop web=1 report=2; cron-suspend shop_report; compose-stop shop");
     assert!(!shop.run("compose-start shop; wait 130").contains("report:2 on"));

@@ -5,7 +5,7 @@ use super::draft::Draft;
 use super::emit::Pruning;
 use super::{OwnedObjects, compose};
 use crate::model::{
-    CronJob, DeclaredService, DeclaredSet, Desired, ONE_OFF_SERVICE_LABEL, QualifiedName, Service,
+    CronJob, DeclaredService, DeclaredSet, Desired, ONE_OFF_SERVICE_LABEL, Observed, QualifiedName, Service,
     dependency_order, sibling,
 };
 use crate::reconcile::orchestrator::{one_shot, open_slots, will_not_restart};
@@ -211,13 +211,16 @@ fn start(state: &State, selected: &OwnedObjects) -> Vec<Change> {
     let mut changes: Vec<_> = selected.cron_jobs.iter().filter_map(|job| resume_cron_job(job)).collect();
     for service in &selected.services {
         changes.extend(resume(service));
-        if !one_shot::is_one_shot(state, service) && compose::has_exited(state, service, false) {
+        // As in Compose, a stopped migration runs again if it has failed, though never if it has completed.
+        let is_one_shot = one_shot::is_one_shot(state, service);
+        if (!is_one_shot || service.is_stopped()) && compose::has_exited(state, service, is_one_shot) {
             // A slot gets a new task once its last one is no longer wanted.
             let slots = open_slots(state, service.id);
             let ended = slots
                 .values()
                 .filter(|tasks| will_not_restart(service, tasks))
-                .filter_map(|tasks| tasks.last());
+                .filter_map(|tasks| tasks.last())
+                .filter(|task| !is_one_shot || task.observed != Observed::Completed);
             changes
                 .extend(ended.map(|task| Change::SetDesired { task: task.id, desired: Desired::Shutdown }));
         }

@@ -320,7 +320,10 @@ fn has_exhausted_attempts(state: &State, service: &Service) -> bool {
     });
     is_crash_looping
         || failed
-            .filter(|task| task.spec_version == service.spec_version)
+            // A start after a stop gets another attempt.
+            .filter(|task| {
+                task.spec_version == service.spec_version && task.status.at >= service.version_since
+            })
             .any(|task| task.counted_restarts() >= attempts - 1)
 }
 
