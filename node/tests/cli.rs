@@ -152,7 +152,7 @@ fn an_unknown_subcommand_suggests_the_equivalent() {
         --- stderr
         error: unrecognized subcommand 'start'
 
-          tip: `rswarm service scale SERVICE=1` starts a task of a service that was scaled to 0, and `rswarm up SERVICE` starts one of a Compose project
+          tip: `rswarm service scale SERVICE=1` starts a task of a service that was scaled to 0, and `rswarm compose start SERVICE` a stopped one of a Compose project
 
         Usage: rswarm [OPTIONS] <COMMAND>
 

@@ -1,12 +1,13 @@
 //! `rswarm down`, as `docker compose down`
 
-use crate::compose::lifecycle::{change_request, stop, warn_about_empty_selection};
+use crate::compose::lifecycle::{stop, warn_about_empty_selection};
 use crate::compose::selection::Selection;
 use crate::output::units::parse_duration;
 use crate::service::results::print_results_and_wait;
 use crate::service::wait;
 use crate::stack::file_flags::FileFlags;
 use crate::stack::project_options::ProjectOptions;
+use crate::stack::stop::change_request;
 use crate::stack::volumes::{self, StackVolumes};
 use crate::{Client, Context, Failure, IntoMessage, pb};
 use anyhow::{Context as _, Result};

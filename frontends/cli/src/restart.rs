@@ -1,12 +1,12 @@
 //! `rswarm restart web`, as `docker compose restart`
 
-use crate::compose::lifecycle::change_request;
 use crate::pb::change_project_request::Action;
 use crate::service::update::{find, send_update};
 use crate::service::wait::{self, WaitTarget};
 use crate::stack::edits::EditSource;
 use crate::stack::file_flags::FileFlags;
 use crate::stack::project_options::ProjectOptions;
+use crate::stack::stop::change_request;
 use crate::stack::{cron_jobs, short_names};
 use crate::{Context, IntoMessage};
 use anyhow::{Context as _, Result};

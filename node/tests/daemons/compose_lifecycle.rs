@@ -1,6 +1,6 @@
 //! `down`, `compose stop`, `start`, `kill` and `rm` on a real daemon.
 
-use crate::sandbox::{CommandOutput, Node, Sandbox};
+use crate::sandbox::{CommandOutput, Node, Sandbox, cluster};
 use std::fs;
 use std::path::PathBuf;
 
@@ -141,10 +141,9 @@ fn a_container_name_works_in_the_commands_for_containers() {
 fn a_detached_container_goes_by_its_name_and_by_the_id_that_run_prints() {
     let Some(sandbox) = Sandbox::open() else { return };
     let node = sandbox.manager("n1");
-    let id = node.rswarm(&["run", "-d", "rswarm/demo"]).success();
-    node.rswarm(&["run", "-d", "--name", "console", "rswarm/demo"]).success();
     node.rswarm(&["service", "create", "--name", "web", "rswarm/demo"]).success();
-    node.until("all run", |node| node.rswarm(&["ps", "-q"]).success().lines().count() == 3);
+    node.rswarm(&["run", "-d", "--name", "console", "rswarm/demo"]).success();
+    let id = node.rswarm(&["run", "-d", "rswarm/demo"]).success();
 
     for name in [id.trim(), "console"] {
         node.rswarm(&["exec", name, "/rswarm", "--version"]).success();
@@ -185,4 +184,75 @@ fn run_creates_a_missing_directory_only_if_it_can_only_mean_this_node() {
     let volume = format!("{}:/out", constrained.display());
     let output = node.rswarm(&["run", "--constraint", "node.role==manager", "-v", &volume, "rswarm/demo"]);
     assert!(output.code != 0 && !constrained.exists(), "{output}");
+}
+
+#[test]
+fn run_does_not_mount_an_empty_volume_for_the_sake_of_a_local_path() {
+    let Some(sandbox) = Sandbox::open() else { return };
+    let nodes = cluster(&sandbox, 1, 1);
+    let on_worker = format!("node.id=={}", nodes[1].node_id());
+    let mount = "source=data,target=/data";
+    nodes[0]
+        .rswarm(&[
+            "service",
+            "create",
+            "--name",
+            "db",
+            "--constraint",
+            &on_worker,
+            "--mount",
+            mount,
+            "rswarm/demo",
+        ])
+        .success();
+
+    let backup = nodes[0].rswarm(&["run", "-v", "data:/data:ro", "-v", ".:/out:ro", "rswarm/demo"]);
+    backup.rejected(1, &["volume data is on another one"]);
+}
+
+#[test]
+fn a_renamed_service_does_not_start_beside_its_namesake() {
+    let Some(sandbox) = Sandbox::open() else { return };
+    let node = sandbox.manager("n1");
+    let file = |key: &str| {
+        let body = "{image: rswarm/demo, container_name: postgres, volumes: ['rows:/data']}";
+        File::new(
+            &node,
+            "compose.yaml",
+            &format!("name: shop\nservices: {{{key}: {body}}}\nvolumes: {{rows: {{}}}}"),
+        )
+    };
+    file("db").compose("up").success();
+
+    file("database").compose("up").rejected(1, &["beside shop_db", "--remove-orphans"]);
+    assert_eq!(services(&node), "db=1/1");
+    file("database").compose("up --remove-orphans").success();
+    node.until("the old one is gone", |node| services(node) == "database=1/1");
+}
+
+#[test]
+fn up_finishes_an_update_that_has_failed_for_a_passing_reason() {
+    let Some(sandbox) = Sandbox::open() else { return };
+    let node = sandbox.manager("n1");
+    let directory = sandbox.path("needed");
+    let file = |image: &str, mounts: &str| {
+        let body = format!("{{image: '{image}', restart: always, scale: 2, volumes: [{mounts}]}}");
+        File::new(&node, "compose.yaml", &format!("name: shop\nservices: {{web: {body}}}"))
+    };
+    let mount = format!(
+        "{{type: bind, source: {}, target: /needed, read_only: true, bind: {{create_host_path: false}}}}",
+        directory.display()
+    );
+    let images = || node.rswarm(&["ps", "--format", "{{.Image}}"]).success();
+    file("rswarm/demo:1", "").compose("up").success();
+    let shop = file("rswarm/demo:2", &mount);
+    shop.compose("up").rejected(5, &["paused"]);
+    assert!(images().contains("rswarm/demo:1"));
+
+    fs::create_dir(&directory).expect("a directory");
+    shop.compose("up").success();
+    assert_eq!(images(), "rswarm/demo:2\nrswarm/demo:2\n");
+    let tasks = shop.compose("ps -q").success();
+    shop.compose("up").success();
+    assert_eq!(shop.compose("ps -q").success(), tasks);
 }

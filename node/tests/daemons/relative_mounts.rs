@@ -353,3 +353,27 @@ fn exec_names_the_edits_that_the_container_lacks() {
     assert_eq!(project.read("/export/dump"), "rows");
     assert_eq!(warnings(), "");
 }
+
+#[test]
+fn a_running_container_keeps_its_file_when_a_one_off_container_brings_an_edit() {
+    let Some(sandbox) = Sandbox::open() else { return };
+    let node = sandbox.manager("n1");
+    let project = Project::new(&node, &node, "'./state:/state'");
+    project.write("state", "a longer first version");
+    project.run("up").success();
+    let file = project.directory.join("compose.yaml");
+    let compose = |line: &str| {
+        let args = ["compose", "-f", file.to_str().expect("a path")].into_iter().chain(line.split(' '));
+        node.rswarm(&args.collect::<Vec<_>>())
+    };
+
+    project.write("state", "edited");
+    let exec = compose("exec web /rswarm --version");
+    assert!(exec.err.contains("your edits of /state"), "{exec}");
+    compose("run --rm --entrypoint /rswarm web --version").success();
+    assert_eq!(project.read("/state"), "edited");
+
+    project.write_inside("/state", "written");
+    project.run("up").success();
+    assert_eq!(project.read("/state"), "written");
+}

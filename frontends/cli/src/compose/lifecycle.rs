@@ -9,7 +9,7 @@ use crate::stack::cron_jobs;
 use crate::stack::edits::EditSource;
 use crate::stack::file_flags::FileFlags;
 use crate::stack::project_options::ProjectOptions;
-use crate::stack::short_names::NamedContainer;
+use crate::stack::stop::{change_request, stop_group};
 use crate::stack::volumes::{self, StackVolumes};
 use crate::{Client, Context, Failure, IntoMessage, pb};
 use anyhow::{Context as _, Result};
@@ -151,31 +151,6 @@ pub async fn stop_services(
     stop_groups(cx, client, project, groups, None).await
 }
 
-/// Stops the service of a container, which would otherwise be replaced. As in Docker, this prints nothing.
-pub async fn stop_container(
-    cx: &mut Context,
-    client: &mut Client,
-    container: &NamedContainer,
-    grace_seconds: Option<u32>,
-) -> Result<()> {
-    let names = BTreeSet::from([container.service.clone()]);
-    let response = stop_group(cx, client, &container.project, &names, grace_seconds).await?;
-    if response.objects.is_empty() {
-        return Err(Failure::general(format!("`{}` is not deployed", container.service)).into());
-    }
-    cx.print_warnings(&response.warnings)?;
-    Ok(())
-}
-
-pub fn change_request(project: &str, names: &BTreeSet<String>, action: Action) -> pb::ChangeProjectRequest {
-    pb::ChangeProjectRequest {
-        owner: project.to_owned(),
-        services: names.iter().cloned().collect(),
-        action: action.into(),
-        stop_grace_ns: None,
-    }
-}
-
 pub fn warn_about_empty_selection(cx: &mut Context, selection: &Selection) -> Result<()> {
     cx.print_warnings(&[format!(
         "none of these services of the project `{}` is deployed",
@@ -203,21 +178,6 @@ async fn stop_groups(
     }
     cx.print_warnings(&Vec::from_iter(warnings))?;
     Ok(())
-}
-
-async fn stop_group(
-    cx: &mut Context,
-    client: &mut Client,
-    project: &str,
-    names: &BTreeSet<String>,
-    grace_seconds: Option<u32>,
-) -> Result<pb::ApplySetResponse> {
-    let mut request = change_request(project, names, Action::Stop);
-    request.stop_grace_ns = grace_seconds.map(|seconds| u64::from(seconds) * 1_000_000_000);
-    let response = client.control.change_project(request).await.into_message();
-    let response = response.with_context(|| format!("cannot stop `{project}`"))?;
-    wait_for_applied_objects(cx, client, &response.objects, (project, 0), &WaitOptions::quiet()).await?;
-    Ok(response)
 }
 
 /// A bind mount would show what was edited while a service was stopped.

@@ -82,7 +82,7 @@ impl Selection {
     }
 }
 
-pub async fn fetch_services(client: &mut Client, names: &[String]) -> Result<Vec<Service>> {
+pub(super) async fn fetch_services(client: &mut Client, names: &[String]) -> Result<Vec<Service>> {
     // A request without names would match all services in the cluster.
     if names.is_empty() {
         return Ok(Vec::new());

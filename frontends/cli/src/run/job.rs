@@ -86,10 +86,12 @@ async fn start_detached(
     spec: &ServiceSpec,
     created: &pb::CreateServiceResponse,
 ) -> Result<SessionEnd> {
+    let target = |name| [wait::WaitTarget::for_deployment(name, created.version, 0)];
     if !spec.depends_on.is_empty() {
-        let target = wait::WaitTarget::for_deployment(&spec.name, created.version, 0);
-        wait::wait_for_dependencies(cx, client, &[target], &wait::WaitOptions::quiet()).await?;
+        wait::wait_for_dependencies(cx, client, &target(&spec.name), &wait::WaitOptions::quiet()).await?;
     }
+    // As in Docker, the next command finds the container.
+    wait::wait_for_start(cx, client, &target(&created.id), &wait::WaitOptions::default()).await?;
     writeln!(cx.out, "{}", created.id)?;
     Ok(SessionEnd::Detached)
 }

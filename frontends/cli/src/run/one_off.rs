@@ -7,7 +7,7 @@ use crate::{Client, Context};
 use anyhow::Result;
 use rswarm_control::model::{ContainerSpec, Mount, TaskSpec};
 use rswarm_deploy::stack::new_file_warnings;
-use rswarm_deploy::stack::one_off::{OneOff, remove_copies};
+use rswarm_deploy::stack::one_off::{OneOff, pin_to_this_node, remove_copies};
 use std::io::IsTerminal as _;
 use std::sync::Arc;
 use std::time::Instant;
@@ -37,7 +37,7 @@ pub async fn add_mounts(client: &mut Client, one_off: &mut OneOff, mounts: Vec<M
         container.mounts.push(mount);
     }
     if has_host_path {
-        one_off.pin_to_this_node(client).await?;
+        pin_to_this_node(&mut one_off.spec, client).await?;
     }
     Ok(())
 }

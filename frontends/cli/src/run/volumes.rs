@@ -4,6 +4,7 @@ use crate::service::flags::main_container;
 use crate::{Client, Context, Failure};
 use anyhow::Result;
 use rswarm_control::model::{Mount, ServiceSpec};
+use rswarm_deploy::stack::one_off::pin_to_this_node;
 use rswarm_formats::short;
 use std::path::Path;
 use std::str::FromStr;
@@ -75,8 +76,7 @@ pub async fn add_to_job(
         container.mounts.push(mount);
     }
     if is_here {
-        let node = client.brief_status().await?.node_id;
-        task.placement.constraints.push(format!("node.id=={node}").parse()?);
+        pin_to_this_node(spec, client).await?;
     }
     Ok(())
 }

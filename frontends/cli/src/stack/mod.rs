@@ -16,6 +16,7 @@ pub mod project_options;
 pub mod ps;
 pub mod rm;
 pub mod short_names;
+pub mod stop;
 pub mod volumes;
 
 group! {

@@ -6,6 +6,7 @@ use crate::{Client, Context, Failure, pb};
 use anyhow::Result;
 use rswarm_client::decode_all;
 use rswarm_control::model::{Observed, Task};
+use rswarm_deploy::Warning;
 use rswarm_deploy::stack::project::no_such_service;
 use rswarm_deploy::stack::source::{FileOptions, ProjectSource};
 use rswarm_formats::compose::service_name;
@@ -135,17 +136,9 @@ fn resolve_in_project(text: &str) -> Option<(&str, String)> {
 pub fn named_containers() -> Vec<NamedContainer> {
     let options = FileOptions { profiles: vec!["*".to_owned()], ..FileOptions::default() };
     let Ok(mut source) = ProjectSource::open(&[], &options) else { return Vec::new() };
-    let mut ignored_warnings = Vec::new();
-    let Ok(project) = source.name(&mut ignored_warnings) else { return Vec::new() };
-    source.set_name(&project);
-    let Ok(loaded) = source.load(&mut ignored_warnings) else { return Vec::new() };
-
-    let services = loaded.root.get("services").into_iter().flat_map(|services| services.entries());
-    let containers = services.filter_map(|(key, service)| {
-        let name = service.get("container_name")?.text()?.to_owned();
-        Some(NamedContainer { name, service: service_name(&project, &key.name), project: project.clone() })
-    });
-    containers.collect()
+    let Ok(project) = source.name(&mut Vec::<Warning>::new()) else { return Vec::new() };
+    let names = source.container_names(&project).into_iter();
+    names.map(|(service, name)| NamedContainer { name, service, project: project.clone() }).collect()
 }
 
 async fn is_service(client: &mut Client, name: &str) -> bool {

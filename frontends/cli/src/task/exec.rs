@@ -2,10 +2,10 @@
 
 use super::input::{FlowControlCredit, forward_stdin};
 use super::{input_message, open_task_stream, relay_output};
-use crate::compose::selection::fetch_services;
 use crate::output::raw_mode::{RawModeGuard, window_size};
 use crate::service::env_file;
 use crate::service::flags::EnvVarArg;
+use crate::service::update::find;
 use crate::service::wait::WaitOptions;
 use crate::stack::edits::EditSource;
 use crate::stack::file_flags::FileFlags;
@@ -76,7 +76,7 @@ impl Exec {
             let project = ProjectOptions::default();
             let edits =
                 EditSource { project: &project, files: &FileFlags::default(), wait: &WaitOptions::default() };
-            for service in fetch_services(&mut client, &[service]).await.unwrap_or_default() {
+            if let Ok(service) = find(&mut client, &service).await {
                 edits.warn_about_uncopied(cx, &mut client, &service).await?;
             }
         }

@@ -1,8 +1,8 @@
 //! `rswarm kill web.1`
 
 use super::send;
-use crate::compose::lifecycle::stop_container;
 use crate::stack::short_names::{expand_container_name, find_container};
+use crate::stack::stop::stop_container;
 use crate::{Context, pb};
 use anyhow::Result;
 use rswarm_control::model::signal_number;

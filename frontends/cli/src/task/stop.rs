@@ -1,8 +1,8 @@
 //! `rswarm stop web.1`
 
 use super::send;
-use crate::compose::lifecycle::stop_container;
 use crate::stack::short_names::find_container;
+use crate::stack::stop::stop_container;
 use crate::{Context, pb};
 use anyhow::Result;
 use rswarm_proto::v1::task_action_request::What;

@@ -4,7 +4,8 @@ use super::specs::cron_templates;
 use crate::{Client, IntoMessage as _, pb};
 use anyhow::Result;
 use rswarm_client::lists;
-use rswarm_control::model::{Service, ServiceSpec, Task};
+use rswarm_control::model::{Observed, Service, ServiceSpec, Task, UpdateState, UpdateStatus};
+use rswarm_formats::compose::service_name;
 use std::collections::BTreeMap;
 
 /// The deployed part of a project.
@@ -40,6 +41,53 @@ impl Existing {
             return Ok(Vec::new());
         }
         Ok(lists::tasks(client.clone(), &names, &[]).await?)
+    }
+
+    /// The services whose update has failed, and left tasks of an older version running.
+    pub(super) async fn partly_updated(&self, client: &Client) -> Result<Vec<String>> {
+        let has_failed = |status: &UpdateStatus| {
+            status.state == UpdateState::Paused && (status.failed_task.is_some() || status.timed_out)
+        };
+        let mut paused: Vec<_> = self.services.values().collect();
+        paused.retain(|service| service.update_status.as_ref().is_some_and(has_failed));
+        if paused.is_empty() {
+            return Ok(Vec::new());
+        }
+
+        let tasks = self.tasks(client).await?;
+        let has_old_task = |service: &Service| {
+            let mut own = tasks.iter().filter(|task| task.service == service.id);
+            // A stopped service would start its old tasks again.
+            let is_kept = |task: &Task| {
+                task.is_live() && task.is_wanted()
+                    || service.is_stopped() && task.observed == Observed::Shutdown
+            };
+            own.any(|task| task.spec_version != service.spec_version && is_kept(task))
+        };
+        paused.retain(|service| has_old_task(service));
+        Ok(paused.into_iter().map(|service| service.spec.name.clone()).collect())
+    }
+
+    /// The running service that `new` would duplicate: it has that `container_name` and one of its volumes, as after a
+    /// service was renamed in the files.
+    pub(super) fn find_namesake(
+        &self,
+        project: &str,
+        new: &ServiceSpec,
+        container_name: &str,
+    ) -> Option<&Service> {
+        let is_namesake = |old: &&Service| {
+            // A service's key is an alias too.
+            let has_name = old.spec.endpoint.aliases.values().any(|names| names.contains(container_name))
+                && old.spec.name != service_name(project, container_name);
+            let shares_volume = old
+                .spec
+                .task
+                .volumes()
+                .any(|volume| !volume.is_empty() && new.task.volumes().any(|other| other == volume));
+            has_name && shares_volume && !old.is_stopped()
+        };
+        self.services.values().find(is_namesake).filter(|_| !self.services.contains_key(&new.name))
     }
 
     /// The spec that was submitted last for each service and cron job.

@@ -4,6 +4,7 @@ use super::Frontend;
 use super::activity;
 use super::build::{BuildPolicy, ProjectBuilds, UnbuiltImages};
 use super::deployed::DeployedState;
+use super::existing::Existing;
 use super::one_off::{self, Template};
 use super::overrides::{Overrides, Scope};
 use super::project::no_such_service;
@@ -117,6 +118,12 @@ pub async fn prepare(
     if matches!(overrides.scope, Scope::DependenciesOf(_)) {
         one_off::check_support(&mut client).await?;
     }
+    let is_compose_command = mode.compose_project.is_some() && !is_sync;
+    let existing =
+        if is_compose_command { Existing::fetch(&mut client, name).await? } else { Existing::default() };
+    if !mode.prune {
+        check_container_names(&mut source, name, &selected, &existing).with_context(error_context)?;
+    }
     // Without resolution, an image may well exist only on workers.
     if !matches!(options.resolve_image, Some(ResolveImage::Never)) {
         builds.add_missing(frontend, &mut client, &source, name).await?;
@@ -167,6 +174,11 @@ pub async fn prepare(
         adjustments
             .recreates
             .extend(activity::find_outdated_services(&mut client, &declared, &deployed_uploads).await);
+        // As in Compose, `up` asks for the declared version in every container, also if it has failed before.
+        let unfinished = existing.partly_updated(&client).await?;
+        adjustments
+            .recreates
+            .extend(unfinished.into_iter().filter(|name| declared.services.contains_key(name)));
     }
     declared.pull_policies.clone_from(&selected.pull_policies);
     let warnings =
@@ -204,6 +216,35 @@ pub async fn prepare(
     declared_set.recreates.retain(|service| !adjustments.recreates.contains(service));
     declared_set.recreates.extend(adjustments.recreates);
     Ok(Prepared { declared_set, client, services, unbuilt: builds.unbuilt, one_off })
+}
+
+/// As Docker does, rejects a second container with the same name. Two databases on one volume would corrupt it.
+fn check_container_names(
+    source: &mut ProjectSource,
+    project: &str,
+    selected: &Declared,
+    existing: &Existing,
+) -> Result<(), Failure> {
+    if selected.services.keys().all(|name| existing.services.contains_key(name))
+        || existing.services.is_empty()
+    {
+        return Ok(());
+    }
+    for (name, container_name) in source.container_names(project) {
+        let Some(new) = selected.services.get(&name) else { continue };
+        let namesake = existing.find_namesake(project, &new.spec, &container_name);
+        if let Some(old) = namesake.filter(|old| !selected.services.contains_key(&old.spec.name)) {
+            let old = &old.spec.name;
+            let message = format!(
+                "{name} would run beside {old}, which has the same container name `{container_name}` and shares a volume"
+            );
+            let help = format!(
+                "if you have renamed the service, add --remove-orphans, or run `rswarm service rm {old}`"
+            );
+            return Err(Failure::general(message).with_help(help));
+        }
+    }
+    Ok(())
 }
 
 fn unknown_service_failure(project: &str, name: &String, declared: &Declared) -> Failure {

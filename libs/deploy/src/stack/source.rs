@@ -10,7 +10,7 @@ use rswarm_control::model::ContentFile;
 use rswarm_formats::compose::{self, LoadResult, Project, load};
 use rswarm_formats::files::{Declared, Diagnostic, ExistingObjects, Files, LocalPath, Outcome, ReadResult};
 use rswarm_system::manifest::is_placeholder;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{ErrorKind, Read};
 use std::os::unix::fs::MetadataExt as _;
@@ -139,6 +139,18 @@ impl ProjectSource {
     /// command about it happens to run.
     pub fn belongs_to(&mut self, name: &str) -> bool {
         self.is_explicit || self.name(&mut Vec::<Warning>::new()).is_ok_and(|own| own == name)
+    }
+
+    /// The `container_name` of each enabled service that has one, by the service's full name. Invalid files have none.
+    pub fn container_names(&mut self, project: &str) -> BTreeMap<String, String> {
+        self.set_name(project);
+        let Ok(loaded) = self.load(&mut Vec::<Warning>::new()) else { return BTreeMap::new() };
+        let services = loaded.root.get("services").into_iter().flat_map(|services| services.entries());
+        let names = services.filter_map(|(key, service)| {
+            let name = service.get("container_name")?.text()?;
+            Some((compose::service_name(project, &key.name), name.to_owned()))
+        });
+        names.collect()
     }
 
     /// Makes later loads include these services, regardless of their profiles.

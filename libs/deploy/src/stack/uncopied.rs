@@ -1,5 +1,6 @@
 //! Finds the local edits that a running container does not have, although a bind mount would show them.
 
+use super::deployed::DeployedState;
 use super::refresh::same_source;
 use super::scan::find_edit;
 use super::source::ProjectSource;
@@ -20,7 +21,10 @@ pub async fn uncopied_edits(
     project: &str,
     service: &Service,
 ) -> Result<Option<Warning>> {
+    let deployed = DeployedState::find(client, project, &source.read(project)?, false).await?;
+    source.set_existing(deployed.existing_objects);
     let declared = source.read(project)?;
+
     let mut targets = edited_configs(client, &source, &declared, service).await?;
     for mount in service.spec.task.mounts() {
         targets.extend(edited_file(client, &source, &declared, service, mount).await?);

@@ -5,6 +5,7 @@ mod copies;
 mod placement;
 
 pub use copies::remove_copies;
+pub use placement::pin_to_this_node;
 
 use super::{Existing, overrides, pull};
 use crate::{Client, Failure};

@@ -5,28 +5,26 @@ use crate::failure::Failure;
 use crate::{Client, IntoMessage as _, pb};
 use anyhow::Result;
 use rswarm_client::{decode_all, lists};
-use rswarm_control::model::{Constraint, Mount, Volume, VolumeScope};
+use rswarm_control::model::{Constraint, Mount, ServiceSpec, Volume, VolumeScope};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-impl OneOff {
-    /// Lets the container run only on the contacted node. Fails if its data is elsewhere, since it would start empty.
-    pub async fn pin_to_this_node(&mut self, client: &mut Client) -> Result<()> {
-        let node = client.brief_status().await?.node_id;
-        for volume in cluster_volumes(client).await? {
-            let is_elsewhere = volume.single_scope_home_node().is_some_and(|home| home.to_string() != node);
-            if is_elsewhere && self.spec.task.volumes().any(|name| name == volume.name) {
-                let message = format!(
-                    "cannot mount a path of this node, because volume {} is on another one",
-                    volume.name
-                );
-                let help = "pipe the data through standard input or output, or use `rswarm volume export` and `volume import`";
-                return Err(Failure::general(message).with_help(help).into());
-            }
+/// Lets a container run only on the contacted node. Fails if its data is elsewhere, since it would start empty.
+pub async fn pin_to_this_node(spec: &mut ServiceSpec, client: &mut Client) -> Result<()> {
+    let node = client.brief_status().await?.node_id;
+    for volume in cluster_volumes(client).await? {
+        let is_elsewhere = volume.single_scope_home_node().is_some_and(|home| home.to_string() != node);
+        if is_elsewhere && spec.task.volumes().any(|name| name == volume.name) {
+            let message =
+                format!("cannot mount a path of this node, because volume {} is on another one", volume.name);
+            let help = "pipe the data through standard input or output, or use `rswarm volume export` and `volume import`";
+            return Err(Failure::general(message).with_help(help).into());
         }
-        self.pin_to(&node)
     }
+    pin_to(spec, &node)
+}
 
+impl OneOff {
     /// Takes the container to the host paths of `owner`, a stack or a service. Those in `create_paths` are created if no
     /// service has used them yet.
     pub(super) async fn follow_host_paths(
@@ -51,7 +49,7 @@ impl OneOff {
         }
 
         if let Some(home) = paths.iter().find_map(|path| record(path)?.single_scope_home_node()) {
-            return self.pin_to(&home.to_string());
+            return pin_to(&mut self.spec, &home.to_string());
         }
         if task.volumes().filter_map(find).any(|volume| volume.single_scope_home_node().is_some()) {
             return Ok(());
@@ -61,24 +59,24 @@ impl OneOff {
             let started = tasks.iter().filter(|task| task.status.running_at.is_some());
             let latest = started.max_by_key(|task| (task.is_live() && task.is_wanted(), task.meta.number));
             if let Some(node) = latest.and_then(|task| task.node) {
-                return self.pin_to(&node.to_string());
+                return pin_to(&mut self.spec, &node.to_string());
             }
         }
         // A first `up` prefers this node too.
         if task.placement.constraints.is_empty() {
-            self.pin_to_this_node(client).await?;
+            pin_to_this_node(&mut self.spec, client).await?;
         }
         Ok(())
     }
+}
 
-    fn pin_to(&mut self, node: &str) -> Result<()> {
-        let constraint: Constraint = format!("node.id=={node}").parse()?;
-        let constraints = &mut Arc::make_mut(&mut self.spec.task).placement.constraints;
-        if !constraints.contains(&constraint) {
-            constraints.push(constraint);
-        }
-        Ok(())
+fn pin_to(spec: &mut ServiceSpec, node: &str) -> Result<()> {
+    let constraint: Constraint = format!("node.id=={node}").parse()?;
+    let constraints = &mut Arc::make_mut(&mut spec.task).placement.constraints;
+    if !constraints.contains(&constraint) {
+        constraints.push(constraint);
     }
+    Ok(())
 }
 
 async fn cluster_volumes(client: &mut Client) -> Result<Vec<Volume>> {
