@@ -22,6 +22,11 @@ impl Service {
         self.stop.is_some_and(|stop| stop.resumed_at.is_none())
     }
 
+    /// Whether a user has started the service after a stop, and it still waits for its dependencies.
+    pub(crate) fn is_resuming(&self) -> bool {
+        self.held && self.stop.is_some_and(|stop| stop.resumed_at.is_some())
+    }
+
     /// Whether the service has never had tasks, because it has been held since its creation.
     pub(crate) fn awaits_first_start(&self) -> bool {
         self.held && self.stop.is_none_or(|stop| stop.was_new)

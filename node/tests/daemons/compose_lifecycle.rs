@@ -112,6 +112,44 @@ fn stopped_services_start_again_and_those_at_zero_do_not() {
 }
 
 #[test]
+fn after_a_stop_a_service_waits_for_the_dependency_of_its_completed_migration() {
+    let Some(sandbox) = Sandbox::open() else { return };
+    let node = sandbox.manager("n1");
+    let directory = sandbox.path("checks");
+    fs::create_dir(&directory).expect("a directory");
+    let link = || std::os::unix::fs::symlink("/rswarm", directory.join("ready")).expect("a link");
+    let text = format!(
+        "
+name: shop
+services:
+  db:
+    image: rswarm/demo
+    volumes: ['{}:/checks:ro']
+    healthcheck: {{test: [CMD, /checks/ready, --version], interval: 100ms, start_interval: 100ms, start_period: 5m}}
+  migrate:
+    image: rswarm/demo
+    command: --fail-at-start --exit-code 0
+    depends_on: {{db: {{condition: service_healthy}}}}
+  web:
+    image: rswarm/demo
+    depends_on: {{migrate: {{condition: service_completed_successfully}}}}
+",
+        directory.display()
+    );
+    let shop = File::new(&node, "compose.yaml", &text);
+    link();
+    shop.compose("up").success();
+    shop.compose("stop").success();
+
+    fs::remove_file(directory.join("ready")).expect("it exists");
+    shop.compose("start --wait-timeout 2").rejected(6, &["waits for shop_migrate"]);
+    assert_eq!(shop.compose("ps --services").success(), "db\n");
+    link();
+    shop.compose("start").success();
+    assert_eq!(shop.compose("ps --services").success(), "db\nweb\n");
+}
+
+#[test]
 fn a_container_name_works_in_the_commands_for_containers() {
     let Some(sandbox) = Sandbox::open() else { return };
     let node = sandbox.manager("n1");

@@ -296,6 +296,10 @@ fn meets_condition(state: &State, service: &Service, condition: Condition, count
     {
         return false;
     }
+    // A completed migration does not run again, but what it depends on still starts before its dependents.
+    if service.is_resuming() {
+        return false;
+    }
     if service.skips_run {
         return true;
     }
