@@ -54,15 +54,18 @@ impl Inspect {
         let mut client = cx.client().await?;
         let mut views = Vec::new();
         for name in &self.objects {
-            let mut found = find(&mut client, self.kind, name).await;
             let may_be_container = self.kind.is_none_or(|kind| kind == ObjectKind::Task);
-            if found.is_err()
-                && may_be_container
-                && let Some(container) = find_container(&mut client, name).await
-            {
-                found = find(&mut client, Some(ObjectKind::Task), &format!("{}.1", container.service)).await;
+            let container = if may_be_container { find_container(&mut client, name).await } else { None };
+            // As in Docker, a container comes before the image that it is often named after.
+            let mut found = None;
+            if let Some(container) = container {
+                let task = format!("{}.1", container.service);
+                found = find(&mut client, Some(ObjectKind::Task), &task).await.ok();
             }
-            let view = found?;
+            let view = match found {
+                Some(view) => view,
+                None => find(&mut client, self.kind, name).await?,
+            };
             views.push(inspect::with_response_age(view, cx.response_age()));
         }
         cx.print(&inspect::print(&views, self.format.as_deref())?)

@@ -349,6 +349,11 @@ fn exec_names_the_edits_that_the_container_lacks() {
     let warning = warnings();
     assert!(warning.contains("/etc/site.conf, /app/main.py, /export/dump"), "{warning}");
 
+    for command in [&["compose", "kill", "-s", "HUP", "web"][..], &["kill", "-s", "HUP", "shop_web.1"]] {
+        let output = node.rswarm_with(command, &in_project);
+        assert!(output.err.contains(&warning), "{output}");
+    }
+
     node.rswarm_with(&["restart", "shop_web"], &in_project).success();
     assert_eq!(project.read("/export/dump"), "rows");
     assert_eq!(warnings(), "");

@@ -112,7 +112,15 @@ impl LifecycleCommand {
             Self::Kill { signal, .. } if Some(signal) == signal_number("KILL") => {
                 stop(cx, client, &selection, Some(0)).await
             }
-            Self::Kill { signal, .. } => send_signal(cx, client, &selection, signal).await,
+            Self::Kill { signal, .. } => {
+                if Some(signal) == signal_number("HUP") {
+                    let source = EditSource { project, files: flags, wait: &WaitOptions::default() };
+                    for service in selection.fetch_services(client).await? {
+                        source.warn_about_uncopied(cx, client, &service).await?;
+                    }
+                }
+                send_signal(cx, client, &selection, signal).await
+            }
             Self::Rm { services, options } => {
                 if services.is_empty() && !options.stop {
                     spare_dependencies_of_cron_jobs(client, &mut selection).await?;

@@ -4,8 +4,10 @@
 use super::file_flags::FileFlags;
 use super::frontend::TerminalFrontend;
 use super::project_options::ProjectOptions;
+use super::short_names::project_service_of;
 use crate::build::Progress;
 use crate::service::results::format_result;
+use crate::service::update::find;
 use crate::service::wait::WaitOptions;
 use crate::{Client, Context, IntoMessage, pb};
 use anyhow::{Context as _, Result};
@@ -166,6 +168,16 @@ impl<'o> EditSource<'o> {
         cx.print_warnings(&deployed.warnings)?;
         Ok(edits.uploads)
     }
+}
+
+/// Like [`EditSource::warn_about_uncopied`], for a task that may belong to the project in this directory.
+pub async fn warn_about_edits_in_task(cx: &mut Context, client: &mut Client, task: &str) -> Result<()> {
+    let Some(name) = project_service_of(task) else { return Ok(()) };
+    let Ok(service) = find(client, &name).await else { return Ok(()) };
+    let project = ProjectOptions::default();
+    let source =
+        EditSource { project: &project, files: &FileFlags::default(), wait: &WaitOptions::default() };
+    source.warn_about_uncopied(cx, client, &service).await
 }
 
 /// The project of a service that `up` has deployed.

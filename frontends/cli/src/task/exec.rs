@@ -5,11 +5,7 @@ use super::{input_message, open_task_stream, relay_output};
 use crate::output::raw_mode::{RawModeGuard, window_size};
 use crate::service::env_file;
 use crate::service::flags::EnvVarArg;
-use crate::service::update::find;
-use crate::service::wait::WaitOptions;
-use crate::stack::edits::EditSource;
-use crate::stack::file_flags::FileFlags;
-use crate::stack::project_options::ProjectOptions;
+use crate::stack::edits::warn_about_edits_in_task;
 use crate::stack::short_names;
 use crate::{Client, Context, Failure, IntoMessage, SilentExit, pb};
 use anyhow::{Context as _, Result, bail};
@@ -72,14 +68,7 @@ impl Exec {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let mut client = cx.client().await?;
         let task = short_names::expand_to_task(cx, &mut client, &self.task).await?;
-        if let Some(service) = short_names::project_service_of(&task) {
-            let project = ProjectOptions::default();
-            let edits =
-                EditSource { project: &project, files: &FileFlags::default(), wait: &WaitOptions::default() };
-            if let Ok(service) = find(&mut client, &service).await {
-                edits.warn_about_uncopied(cx, &mut client, &service).await?;
-            }
-        }
+        warn_about_edits_in_task(cx, &mut client, &task).await?;
         self.options.run(cx, &mut client, &task, self.command, self.streams).await
     }
 }

@@ -1,6 +1,7 @@
 //! `rswarm kill web.1`
 
 use super::send;
+use crate::stack::edits::warn_about_edits_in_task;
 use crate::stack::short_names::{expand_container_name, find_container};
 use crate::stack::stop::stop_container;
 use crate::{Context, pb};
@@ -32,8 +33,13 @@ impl Kill {
                 stop_container(cx, &mut client, &container, Some(0)).await?;
                 return Ok(writeln!(cx.out, "{task}")?);
             }
+            let expanded = expand_container_name(&mut client, task).await?;
+            if Some(self.signal) == signal_number("HUP") {
+                // Servers reload their configuration on this signal.
+                warn_about_edits_in_task(cx, &mut client, &expanded).await?;
+            }
             let request = pb::TaskActionRequest {
-                task: expand_container_name(&mut client, task).await?,
+                task: expanded,
                 what: What::Kill.into(),
                 signal: self.signal,
                 ..Default::default()
