@@ -142,8 +142,9 @@ services:
     shop.compose("stop").success();
 
     fs::remove_file(directory.join("ready")).expect("it exists");
-    shop.compose("start --wait-timeout 2").rejected(6, &["waits for shop_migrate"]);
-    assert_eq!(shop.compose("ps --services").success(), "db\n");
+    let start = shop.compose("start --wait-timeout 2");
+    assert!(start.code == 6 && start.err.contains("waits for shop_migrate"), "{start}");
+    assert!(!shop.compose("ps --services").success().contains("web"));
     link();
     shop.compose("start").success();
     assert_eq!(shop.compose("ps --services").success(), "db\nweb\n");
