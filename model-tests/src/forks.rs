@@ -42,9 +42,7 @@ pub fn check_whole_stack(oracle: &mut Oracle, cluster: &Simulated, step: &Step, 
     let replaces_all =
         matches!(step.verb, Verb::Up | Verb::StackDeploy) && step.has(Key::Prune) && !step.has(Key::Profile);
     let is_documented = DOCUMENTED_REJECTIONS.iter().any(|(part, _)| reply.text.contains(part));
-    // A one-off container has its own share of the quota, which pruning does not free.
-    let is_crowded_out =
-        reply.text.contains("quota") && oracle.services().any(|(_, spec)| spec.image == Image::ONE_OFF);
+    let is_crowded_out = reply.text.contains("quota") && has_unprunable_share(oracle, cluster, step);
     // Without the stack, a waiting update of another one may free a port. One that was published by hand stays.
     let is_blocked_by_other = oracle.services().any(|(name, spec)| {
         let is_kept =
@@ -71,6 +69,21 @@ pub fn check_whole_stack(oracle: &mut Oracle, cluster: &Simulated, step: &Step, 
     oracle.check(Law::WholeStack, &step.target, Cause::Command(step.verb), has_other_cause, || {
         reply.text.clone()
     });
+}
+
+/// Whether pruning cannot free a share of the quota yet: that of a one-off container, or of a run that has started.
+fn has_unprunable_share(oracle: &Oracle, cluster: &Simulated, step: &Step) -> bool {
+    let declared = step.requested_images();
+    let is_pruned = |service: &str| {
+        let is_in_stack = oracle
+            .services()
+            .any(|(name, spec)| name == service && spec.stack.as_ref() == Some(&step.target));
+        is_in_stack && declared.iter().all(|(name, _)| name != service)
+    };
+    let containers = cluster.clone().snapshot().containers;
+    let mut runs = containers.iter().filter(|container| !container.image.is_server());
+    runs.any(|run| is_pruned(run.cron_job().unwrap_or(&run.service)))
+        || oracle.services().any(|(_, spec)| spec.image == Image::ONE_OFF)
 }
 
 fn play(cluster: &mut Simulated, step: &Step) {

@@ -47,6 +47,14 @@ impl Oracle {
         }
     }
 
+    /// A one-shot service that a rollback creates again continues from the run that it is restored with.
+    pub(super) fn record_recreated_run(&mut self, service: &str, image: Image) {
+        if self.record(service).restored_as_completed == Some(image) {
+            self.record(service).last_run = Some(image);
+            self.ledger.completed.insert((service.to_owned(), image));
+        }
+    }
+
     pub(super) fn check_runs_once(&mut self, container: &Container) {
         let Container { service, image, .. } = container;
         if *image == Image::ONE_OFF {

@@ -183,6 +183,8 @@ impl Oracle {
             if request.is_some_and(|step| step.verb.facts().effect == Effect::Rollback) {
                 self.record_restored_run(service, Some(Effect::Rollback), new);
                 self.record(service).version(image).served = Served::Perhaps;
+                self.record_deployment(service, image);
+                return self.record_recreated_run(service, image);
             }
             return self.record_deployment(service, image);
         };

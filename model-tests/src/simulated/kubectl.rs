@@ -220,6 +220,10 @@ impl Simulated {
             for set in plan.steps.iter_mut().filter_map(BatchStep::declared_set) {
                 warnings.extend(self.report(&before, set));
             }
+            let state = &self.world.state;
+            let is_rerouted =
+                |id| state.service(id).is_some_and(|service| plan.rerouted.contains(&service.spec.name));
+            self.waits.retain(|wait| !matches!(wait, Wait::Service(id, _) if is_rerouted(*id)));
         }
         Ok(warnings)
     }

@@ -89,7 +89,9 @@ impl Planner<'_> {
                 is_edit,
                 data: if self.write.abandons_data { DataPolicy::Abandon } else { DataPolicy::default() },
                 skips_hooks: is_edit || (self.write.sync.is_none() && self.write.stack_change.is_none()),
-                restores_template: self.effect == Some(Effect::RollBack) || self.write.stack_change.is_some(),
+                restores_template: self.effect == Some(Effect::RollBack)
+                    || self.write.stack_change.is_some()
+                    || self.write.sync == Some(SyncWrite::DriftCorrection),
                 ..RequestOptions::default()
             };
             let step = self.step(Request::ApplySet(set).with_options(options));
@@ -241,6 +243,7 @@ impl Planner<'_> {
         }
         let is_endpoint_update = outdated == Outdated::Endpoint && !is_submitted && !template.is_null();
         if let Some(deployed) = self.deployed_spec(&key).filter(|_| is_endpoint_update) {
+            self.plan.rerouted.insert(name.clone());
             let ServiceSpec { endpoint, mode, .. } = service.spec;
             service.spec = ServiceSpec { endpoint, mode, ..deployed.as_submitted().into_owned() };
             keep_template(&mut service.spec, deployed);

@@ -133,6 +133,9 @@ pub struct Plan {
     pub outcomes: Vec<(ObjectKey, Option<Done>)>,
     /// The services whose image tags are resolved again.
     pub refreshed: BTreeSet<String>,
+    /// The workloads that were not submitted, and only get other ports, routes, names or allow lists. Their tasks stay,
+    /// so no client waits for those.
+    pub rerouted: BTreeSet<String>,
     /// The namespaces with a deferred rollout, which a later write without `may_defer` must start.
     pub deferred: BTreeSet<String>,
     /// The submitted objects without the values of Secrets, for a plan file.

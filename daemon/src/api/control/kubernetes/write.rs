@@ -126,7 +126,10 @@ impl Control {
         let sets = plan.steps.iter_mut().filter_map(BatchStep::declared_set);
         let mut sets =
             Vec::from_iter(sets.map(|set| apply_set_response(&before, &after, &full_state, commit, set)));
-        sets.iter_mut().for_each(|it| warnings.append(&mut it.warnings));
+        for set in &mut sets {
+            warnings.append(&mut set.warnings);
+            set.objects.retain(|object| object.kind != "service" || !plan.rerouted.contains(&object.name));
+        }
         Ok(pb::WriteObjectsResponse {
             sets,
             warnings,
