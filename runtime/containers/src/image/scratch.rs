@@ -2,9 +2,11 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write};
+use std::os::fd::AsRawFd as _;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use nix::libc;
 use rustix::fs::{FlockOperation, flock, syncfs};
 use rustix::io::Errno;
 
@@ -12,8 +14,12 @@ use super::digest::Hasher;
 use super::incoming::ProgressPublisher;
 use super::{Digest, IoContext, Result, Store, rejected_error};
 
-/// The maximum number of files in a tree that are synced individually.
+/// The maximum number of directories and small files in a tree that is synced file by file.
 const INDIVIDUAL_SYNC_FILES_MAX: usize = 64;
+/// From this size on, writing a file to disk takes longer than the rest of its sync.
+pub(super) const LARGE_FILE_BYTES: u64 = 256 << 10;
+/// How much of a blob is written before it is sent to the disk.
+const WRITEBACK_BYTES: u64 = 8 << 20;
 
 /// A shared lock that blocks garbage collection of the image store while blobs or layers are added or read.
 pub(super) type AddLock = FileLock;
@@ -128,6 +134,9 @@ impl Write for BlobWriter {
         }
         let n = self.file.write(bytes)?;
         self.hasher.update(&bytes[..n]);
+        if self.size % WRITEBACK_BYTES + n as u64 >= WRITEBACK_BYTES {
+            start_writeback(&self.file);
+        }
         self.size += n as u64;
         if let Some(publisher) = &self.publisher {
             publisher.set_progress(self.size, false);
@@ -167,12 +176,18 @@ pub(super) fn is_disk_error(error: &io::Error) -> bool {
     matches!(error.kind(), PermissionDenied | QuotaExceeded | ReadOnlyFilesystem | StorageFull)
 }
 
+/// Lets the disk write a file while other work goes on, so that its sync has less to wait for.
+pub(super) fn start_writeback(file: &File) {
+    // SAFETY: the call takes no pointer. An error in writing is reported by the sync.
+    unsafe { libc::sync_file_range(file.as_raw_fd(), 0, 0, libc::SYNC_FILE_RANGE_WRITE) };
+}
+
 pub(super) fn sync_directory(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
 }
 
-/// Syncs a directory tree to disk. A small tree is synced file by file, because syncing the whole file system can be
-/// slow.
+/// Syncs a directory tree to disk. One with few small files is synced file by file, because syncing the whole file
+/// system also waits for everything else that was written, such as a build's cache.
 pub(super) fn sync_tree(root: &Path) -> io::Result<()> {
     match sync_small_tree(root) {
         Ok(true) => Ok(()),
@@ -183,10 +198,11 @@ pub(super) fn sync_tree(root: &Path) -> io::Result<()> {
     }
 }
 
-/// Syncs a tree file by file. Returns `false` if it is too large.
+/// Syncs a tree file by file. Returns `false` if it has too many small ones.
 fn sync_small_tree(root: &Path) -> io::Result<bool> {
     let mut waiting = vec![root.to_path_buf()];
     let mut files = Vec::new();
+    let mut large_files = 0;
     while let Some(directory) = waiting.pop() {
         for entry in fs::read_dir(&directory)? {
             let entry = entry?;
@@ -195,8 +211,9 @@ fn sync_small_tree(root: &Path) -> io::Result<bool> {
                 waiting.push(entry.path());
             } else if kind.is_file() {
                 files.push(entry.path());
+                large_files += usize::from(entry.metadata()?.len() >= LARGE_FILE_BYTES);
             }
-            if files.len() + waiting.len() > INDIVIDUAL_SYNC_FILES_MAX {
+            if files.len() - large_files + waiting.len() > INDIVIDUAL_SYNC_FILES_MAX {
                 return Ok(false);
             }
         }

@@ -24,7 +24,7 @@ use rustix::io::Errno;
 
 use super::compression::decompress;
 use super::digest::LimitedHashReader;
-use super::scratch::discard_path;
+use super::scratch::{LARGE_FILE_BYTES, discard_path, start_writeback};
 use super::tarball::{Entry, Kind, Reader};
 use super::{Digest, SizeLimits};
 
@@ -518,6 +518,9 @@ fn write_data(entry: &Entry, data: &mut impl Read, file: &File) -> io::Result<()
         io::copy(data, &mut writer)?;
     }
     writer.into_inner().map_err(io::IntoInnerError::into_error)?;
+    if entry.size >= LARGE_FILE_BYTES {
+        start_writeback(file);
+    }
     Ok(())
 }
 
