@@ -31,7 +31,7 @@ pub struct Command {
     #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..=5_000))]
     nodes: u32,
     /// Number of tasks to start at once on the large cluster [default: 30000; 20000 for page]
-    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=100_000))]
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     tasks: Option<u32>,
     /// Number of files in the repository of the sync benchmark
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(1_000..=1_000_000))]

@@ -103,7 +103,7 @@ async fn copy(testbed: &Testbed, workspace: &Workspace, trials: usize) -> Result
             Median,
             &ratios(&build_times, &cp),
             "",
-            "",
+            "<=4",
         ),
         ("build.copy.buildah_ms", "the whole build with buildah", Median, &baseline_times, "ms", ""),
     ]))

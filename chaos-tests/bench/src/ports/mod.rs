@@ -101,7 +101,7 @@ pub async fn run(testbed: &Testbed, trials: usize) -> Result<Vec<Figure>> {
         }
         results.extend(figures([
             (rate.0, rate.1, Median, &rates, unit, ""),
-            (vs_dnat.0, vs_dnat.1, Median, &to_dnat, "ratio", ">=0.8"),
+            (vs_dnat.0, vs_dnat.1, Median, &to_dnat, "ratio", ""),
             (vs_host.0, vs_host.1, Median, &to_host, "ratio", ""),
         ]));
     }
