@@ -330,6 +330,18 @@ pub(crate) fn lacks_available_nodes(state: &State, service: &Service) -> bool {
         && desired_task_count(state, service) == 0
 }
 
+/// Whether a global service's version can run nowhere, because its nodes are drained, or paused with earlier tasks.
+pub(crate) fn lacks_nodes_for_version(state: &State, service: &Service) -> bool {
+    let is_kept_back = |task: &Arc<Task>| {
+        state.node_of_task(task).is_some_and(|node| node.availability == Availability::Pause)
+            && !orchestrator::is_current(state, service, task)
+    };
+    let mut wanted = state.tasks_of(service.id).filter(|task| task.is_live() && task.is_wanted()).peekable();
+    let has_only_earlier_tasks =
+        service.spec.mode == Mode::Global && wanted.peek().is_some() && wanted.all(is_kept_back);
+    has_only_earlier_tasks || lacks_available_nodes(state, service)
+}
+
 /// Whether all tasks of a removed service are gone. Tasks on lost nodes are ignored; they stop when their node returns.
 pub fn is_removed(state: &State, service: ServiceId) -> bool {
     let mut remaining_tasks = state.tasks_of(service).filter(|task| task.is_live() && !state.is_lost(task));

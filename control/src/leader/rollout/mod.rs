@@ -128,7 +128,7 @@ pub fn status(state: &State, id: ServiceId, awaited: AwaitedChange, now: Timesta
 /// Whether a global service's version has had no chance to run.
 fn is_untried(state: &State, service: &Service) -> bool {
     service.record.is_some_and(|record| record.outcome != RevisionOutcome::Served)
-        && convergence::lacks_available_nodes(state, service)
+        && convergence::lacks_nodes_for_version(state, service)
 }
 
 /// Like [`status`]. With `must_complete`, the change succeeds only when the service's tasks have exited.

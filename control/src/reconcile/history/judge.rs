@@ -66,7 +66,7 @@ fn judge(state: &State, service: &Service, now: Timestamp) -> Finding {
     if service.stopped_unproven_at().is_some() || (update.is_none() && has_starting_task(state, service)) {
         return Finding::Open;
     }
-    if convergence::lacks_available_nodes(state, service) {
+    if convergence::lacks_nodes_for_version(state, service) {
         return Finding::Open;
     }
     let Some(progress) = convergence::service_progress(state, service.id) else { return Finding::Open };
