@@ -6,9 +6,9 @@ use crate::level;
 use crate::model::{CronJob, Mount, NodeStatus, Service, Volume, VolumeKind, VolumeOrigin, VolumeScope};
 use crate::reconcile::volumes::{has_work, moves, volumes_needed_on};
 use crate::rules::volume_use::{
-    VolumeIndex, VolumeSlot, VolumeUse, colocation_conflict, is_standalone, list,
+    VolumeIndex, VolumeSlot, VolumeUse, colocation_conflict, is_standalone, list, used_volume_names,
 };
-use crate::state::{Change, State, Transaction};
+use crate::state::{Change, State, Transaction, VolumeUser};
 use crate::time::Timestamp;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,6 +35,7 @@ pub(super) fn apply_data_policy(
         return Ok(Vec::new());
     }
     let mut services = BTreeSet::new();
+    let mut cron_jobs = Vec::new();
     let mut extra_changes = Vec::new();
     let has_mounts = |spec: &crate::model::ServiceSpec| spec.task.mounts().next().is_some();
     for change in changes {
@@ -47,6 +48,7 @@ pub(super) fn apply_data_policy(
             }
             Change::PutCronJob { spec, job, .. } if has_mounts(job) => {
                 services.insert(CronJob::new((**spec).clone(), (**job).clone()).placeholder_service().id);
+                cron_jobs.push(VolumeUser::CronJob(job.name.clone()));
             }
             Change::RemoveNode { node, .. }
             | Change::SetNodeStatus { node, status: NodeStatus::Left, .. } => {
@@ -59,7 +61,11 @@ pub(super) fn apply_data_policy(
         let mut transaction = Transaction::new(state.clone(), state.applied_index() + 1, now);
         let applied = changes.iter().try_for_each(|change| transaction.apply(change));
         applied.map_err(|stale| Rejection::Conflict(stale.to_string()))?;
-        extra_changes.extend(check_services(state, &transaction.state, &services, policy)?);
+        let after = &transaction.state;
+        let users = services.iter().copied().map(VolumeUser::Service).chain(cron_jobs);
+        let volumes =
+            users.flat_map(|user| used_volume_names(state, &user).chain(used_volume_names(after, &user)));
+        extra_changes.extend(check_services(state, after, &services, volumes.collect(), policy)?);
     }
     Ok(extra_changes)
 }
@@ -115,13 +121,14 @@ fn check_services(
     before: &State,
     after: &State,
     services: &BTreeSet<ServiceId>,
+    volumes: BTreeSet<String>,
     policy: DataPolicy,
 ) -> Result<Vec<Change>, Rejection> {
     for service in services.iter().filter_map(|id| after.service(*id)) {
         check_drivers(before, service)?;
     }
-    let previous_index = VolumeIndex::new(before);
-    let index = VolumeIndex::new(after);
+    let previous_index = VolumeIndex::around(before, volumes.clone());
+    let index = VolumeIndex::around(after, volumes);
     let mut checked = BTreeSet::new();
     let mut abandoned = BTreeMap::new();
     for unit in index.slots.iter().filter(|unit| services.contains(&unit.service.id) && unit.is_active()) {

@@ -17,6 +17,7 @@ use crate::time::{Timestamp, WallTime};
 use clocks::ManagerClocks;
 use congestion::Congestion;
 use disk_counters::DiskCounters;
+use std::cell::LazyCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,7 +27,7 @@ pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
 /// The longest interval, for the largest clusters.
 pub const HEARTBEAT_INTERVAL_MAX: Duration = Duration::from_secs(1);
 /// The cluster-wide heartbeat rate above which the heartbeat interval is lengthened.
-const HEARTBEATS_PER_SECOND_MAX: u32 = 2_000;
+const HEARTBEATS_PER_SECOND_MAX: u64 = 2_000;
 /// Time without a heartbeat after which a node is suspect and gets no new connections.
 pub const SUSPECT_AFTER: Duration = Duration::from_millis(1_000);
 /// Time without a heartbeat after which a node is down. Including the time to start replacement tasks, failover takes
@@ -83,6 +84,14 @@ struct LastHeartbeat {
     longest_gap: Duration,
 }
 
+/// When a node was last heard from, and how long it may stay silent.
+#[derive(Clone, Copy)]
+struct Contact {
+    at: Timestamp,
+    suspect_after: Duration,
+    down_after: Duration,
+}
+
 impl Heartbeats {
     /// Creates an empty record for a leader whose term began at `since`. Timeouts are measured from that time.
     pub fn new(since: Timestamp) -> Self {
@@ -128,11 +137,10 @@ impl Heartbeats {
 
     /// The interval at which nodes should send heartbeats.
     pub fn interval(&self) -> Duration {
-        let nodes = u32::try_from(self.nodes.len()).unwrap_or(u32::MAX);
-        let interval = (Duration::from_secs(1) / HEARTBEATS_PER_SECOND_MAX).saturating_mul(nodes);
+        let millis = self.nodes.len() as u64 * 1_000 / HEARTBEATS_PER_SECOND_MAX;
         // Round up to a multiple of the base interval, because each change restarts every node's timer.
-        (HEARTBEAT_INTERVAL * interval.as_millis().div_ceil(HEARTBEAT_INTERVAL.as_millis()) as u32)
-            .clamp(HEARTBEAT_INTERVAL, HEARTBEAT_INTERVAL_MAX)
+        let millis = millis.next_multiple_of(HEARTBEAT_INTERVAL.as_millis() as u64);
+        Duration::from_millis(millis).clamp(HEARTBEAT_INTERVAL, HEARTBEAT_INTERVAL_MAX)
     }
 
     /// Records a heartbeat of a node.
@@ -217,20 +225,26 @@ impl Heartbeats {
         self.nodes.get(&node).map(|heartbeat| heartbeat.at)
     }
 
-    /// The time from which a node's heartbeat timeout is measured. Opening a session counts as contact, since the
-    /// session's first heartbeat may still be in flight. Becoming suspect does not change this time.
-    fn last_contact(&self, node: &Node, now: Timestamp) -> Timestamp {
-        let (suspect_after, _) = self.timeouts(node.id);
+    /// A node's last contact and its timeouts. Opening a session counts as contact, since the session's first heartbeat
+    /// may still be in flight. Becoming suspect does not change that time.
+    fn contact(&self, node: &Node, now: Timestamp) -> Contact {
+        let heartbeat = self.nodes.get(&node.id);
+        let (suspect_after, down_after) = self.timeouts_after(heartbeat);
         // Rounded up, or the node would be ready again in the next reconcile pass.
-        let suspect_after = u64::try_from(suspect_after.as_millis()).unwrap_or(u64::MAX).saturating_add(1);
+        let suspect_millis = u64::try_from(suspect_after.as_millis()).unwrap_or(u64::MAX).saturating_add(1);
         let ready_since = match node.status {
             NodeStatus::Ready if node.status_since <= now => node.status_since,
             NodeStatus::Suspect if node.status_since <= now => {
-                Timestamp(node.status_since.0.saturating_sub(suspect_after))
+                Timestamp(node.status_since.0.saturating_sub(suspect_millis))
             }
             _ => Timestamp::default(),
         };
-        self.last_heartbeat_at(node.id).unwrap_or_default().max(self.tracking_since).max(ready_since)
+        let at = heartbeat
+            .map(|heartbeat| heartbeat.at)
+            .unwrap_or_default()
+            .max(self.tracking_since)
+            .max(ready_since);
+        Contact { at, suspect_after, down_after }
     }
 
     /// Whether a node that is down sends heartbeats again.
@@ -241,7 +255,10 @@ impl Heartbeats {
     /// The heartbeat timeouts after which a node is suspect and down. A node that is often late,
     /// because its machine is slow or loaded, gets more time. So do all nodes while many are late.
     pub fn timeouts(&self, node: NodeId) -> (Duration, Duration) {
-        let heartbeat = self.nodes.get(&node);
+        self.timeouts_after(self.nodes.get(&node))
+    }
+
+    fn timeouts_after(&self, heartbeat: Option<&LastHeartbeat>) -> (Duration, Duration) {
         let gap = heartbeat
             .map_or(Duration::ZERO, |it| it.longest_gap)
             .max(self.interval())
@@ -273,7 +290,10 @@ pub fn rescheduling_pause(
     rescheduling_pause_if(state, now, |node| match node.status {
         // A node that has come back in this reconcile pass is no longer missing.
         NodeStatus::Down => !heartbeats.has_recovered(node, now),
-        _ => now.since(heartbeats.last_contact(node, now)) >= heartbeats.timeouts(node.id).0,
+        _ => {
+            let contact = heartbeats.contact(node, now);
+            now.since(contact.at) >= contact.suspect_after
+        }
     })
 }
 
@@ -323,10 +343,11 @@ fn rescheduling_pause_if(
 }
 
 pub(crate) fn update_node_statuses(builder: &mut PlanBuilder, heartbeats: &Heartbeats) {
-    let rescheduling_pause = rescheduling_pause(builder.state(), heartbeats, builder.now);
-    let nodes: Vec<_> = builder.state().nodes().cloned().collect();
-    for node in nodes {
-        let (status, due) = evaluate_status(&node, heartbeats, builder.now, rescheduling_pause);
+    let before = builder.state().clone();
+    let now = builder.now;
+    let pause = LazyCell::new(|| rescheduling_pause(&before, heartbeats, now));
+    for node in before.nodes() {
+        let (status, due) = evaluate_status(node, heartbeats, now, || *pause);
         match due {
             Some(due) if node.status == NodeStatus::Suspect => {
                 builder.defer_until(WaitSubject::Node(node.id), due, WaitReason::HeartbeatTimeout);
@@ -335,10 +356,10 @@ pub(crate) fn update_node_statuses(builder: &mut PlanBuilder, heartbeats: &Heart
             None => {}
         }
         if status != node.status {
-            let silence = builder.now.since(heartbeats.last_contact(&node, builder.now)).as_secs_f32();
+            let silence = builder.now.since(heartbeats.contact(node, now).at).as_secs_f32();
             let message = match status {
                 NodeStatus::Suspect if node.description.restarting => "its daemon is restarting".into(),
-                NodeStatus::Suspect => match rescheduling_pause {
+                NodeStatus::Suspect => match *pause {
                     None | Some(ReschedulingPause { until: Some(_), .. }) => {
                         format!("not heard from for {silence:.1} s")
                     }
@@ -354,7 +375,7 @@ pub(crate) fn update_node_statuses(builder: &mut PlanBuilder, heartbeats: &Heart
             };
             builder.propose(Change::SetNodeStatus { node: node.id, was: node.status, status, message });
         }
-        orphan_fenced_tasks(builder, heartbeats, node.id);
+        orphan_fenced_tasks(builder, heartbeats, node.id, status);
     }
     if let Some(checkpoint) = heartbeats.disk_counters.checkpoint(builder.state()) {
         builder.propose(checkpoint);
@@ -363,10 +384,10 @@ pub(crate) fn update_node_statuses(builder: &mut PlanBuilder, heartbeats: &Heart
 
 /// Marks the fenced tasks of a node that is down or has left as orphaned, once the node has certainly stopped them. A
 /// new leader does not know the node's last heartbeat, so it waits the full time.
-fn orphan_fenced_tasks(builder: &mut PlanBuilder, heartbeats: &Heartbeats, id: NodeId) {
-    let message = match builder.state().node(id).map(|node| node.status) {
-        Some(NodeStatus::Down) => "its node is lost and has fenced it",
-        Some(NodeStatus::Left) => "its node left the cluster",
+fn orphan_fenced_tasks(builder: &mut PlanBuilder, heartbeats: &Heartbeats, id: NodeId, status: NodeStatus) {
+    let message = match status {
+        NodeStatus::Down => "its node is lost and has fenced it",
+        NodeStatus::Left => "its node left the cluster",
         _ => return,
     };
     let fenced = builder.state().tasks_on(id).filter(|task| task.is_live() && task.spec.is_fenced());
@@ -389,13 +410,15 @@ fn evaluate_status(
     node: &Node,
     heartbeats: &Heartbeats,
     now: Timestamp,
-    rescheduling_pause: Option<ReschedulingPause>,
+    rescheduling_pause: impl FnOnce() -> Option<ReschedulingPause>,
 ) -> (NodeStatus, Option<Timestamp>) {
-    let since = heartbeats.last_contact(node, now);
-    let (suspect_after, down_after) = heartbeats.timeouts(node.id);
+    let Contact { at: since, suspect_after, down_after } = heartbeats.contact(node, now);
+    if node.status == NodeStatus::Ready && now.since(since) < suspect_after {
+        return (NodeStatus::Ready, Some(suspect_at(since, suspect_after, now)));
+    }
     let down_after = if node.description.restarting { down_after.max(RESTART_TIMEOUT) } else { down_after };
     let pause_deadline = since.after(down_after.max(RESCHEDULING_PAUSE));
-    let down_at = match rescheduling_pause {
+    let down_at = match rescheduling_pause() {
         None => since.after(down_after),
         Some(ReschedulingPause { until: None, .. }) => pause_deadline,
         Some(ReschedulingPause { until: Some(until), .. }) => {
@@ -413,10 +436,14 @@ fn evaluate_status(
             _ if node.status == NodeStatus::Suspect && heartbeats.last_heartbeat_at(node.id).is_none() => {
                 (NodeStatus::Suspect, Some(down_at))
             }
-            // Wake at least 1 ms from now, because timestamps truncate the timeout to whole milliseconds.
-            _ => (NodeStatus::Ready, Some(since.after(suspect_after).max(Timestamp(now.0 + 1)))),
+            _ => (NodeStatus::Ready, Some(suspect_at(since, suspect_after, now))),
         },
     }
+}
+
+/// At least 1 ms from now, because timestamps truncate the timeout to whole milliseconds.
+fn suspect_at(since: Timestamp, suspect_after: Duration, now: Timestamp) -> Timestamp {
+    since.after(suspect_after).max(Timestamp(now.0 + 1))
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 //! cause, so those that submit requests themselves are in [`leader`](crate::leader).
 
 pub mod address_pools;
+pub(crate) mod agenda;
 pub(crate) mod allocator;
 pub mod autoscale;
 pub mod backups;
@@ -20,5 +21,6 @@ pub(crate) mod reaper;
 pub(crate) mod rebalance;
 pub mod root_ca;
 pub(crate) mod scheduler;
+mod selection;
 pub(crate) mod unchanged;
 pub mod volumes;

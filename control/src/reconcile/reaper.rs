@@ -1,10 +1,10 @@
 //! Finalizes tasks that no node will ever report on, and prunes the task history.
 
 use crate::ids::{NetworkId, ServiceId, TaskId};
-use crate::model::{Declaration, Desired, Network, Node, NodeStatus, Observed, RestartPolicy, Service, Task};
+use crate::model::{Declaration, Desired, NodeStatus, Observed, RestartPolicy, Service, Task};
 use crate::reconcile::orchestrator::one_shot;
 use crate::reconcile::plan::PlanBuilder;
-use crate::state::{Change, ServiceFeature};
+use crate::state::{Change, ServiceFeature, State};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,9 +16,9 @@ const RESTART_HISTORY_MAX: u32 = 100;
 /// Stops the tasks that keep their slots on nodes that have left. If its request to leave got no response, such a node
 /// stays connected, and would never fence them.
 pub(crate) fn stop_tasks_of_left_nodes(builder: &mut PlanBuilder) {
+    let left = builder.select(State::node_map, |node| node.status == NodeStatus::Left);
     let state = builder.state();
-    let left = state.nodes().filter(|node| node.status == NodeStatus::Left);
-    let tasks = left.flat_map(|node| state.tasks_on(node.id));
+    let tasks = left.iter().flat_map(|node| state.tasks_on(node.id));
     let running = tasks.filter(|task| task.is_live() && task.is_wanted() && state.keeps_slot(task));
     let running: Vec<TaskId> = running.map(|task| task.id).collect();
     for task in running {
@@ -32,9 +32,9 @@ pub(crate) fn finalize_abandoned_tasks(builder: &mut PlanBuilder) {
     for task in builder.state().new_or_canceled_tasks().filter(|task| !task.is_wanted()) {
         endings.push((task.id, Observed::Shutdown, "canceled before it was scheduled"));
     }
-    let is_gone = |node: &&Arc<Node>| matches!(node.status, NodeStatus::Left | NodeStatus::Down);
-    let nodes: Vec<Arc<Node>> = builder.state().nodes().filter(is_gone).cloned().collect();
-    for node in nodes {
+    for node in
+        builder.select(State::node_map, |node| matches!(node.status, NodeStatus::Left | NodeStatus::Down))
+    {
         let should_finalize = |task: &&Arc<Task>| task.is_live() && !builder.state().keeps_slot(task);
         let tasks: Vec<_> = builder.state().tasks_on(node.id).filter(should_finalize).collect();
         let reason = match node.status {
@@ -57,26 +57,24 @@ pub(crate) fn finalize_abandoned_tasks(builder: &mut PlanBuilder) {
 
 /// Removes the one-shot services and cron jobs that were pruned while they ran, once that run has ended.
 pub(crate) fn remove_abandoned_services(builder: &mut PlanBuilder) {
+    let jobs = builder.select(State::cron_job_map, |job| Declaration::is_abandoned(job.declaration.as_ref()));
     let state = builder.state();
     let abandoned = state.services_with(ServiceFeature::Abandoned);
     let finished = abandoned.filter(|service| !one_shot::runs_since(state, service, service.meta.updated_at));
     let removals =
         finished.map(|service| Change::RemoveService { service: service.id, version: service.meta.version });
 
-    let jobs = state.cron_jobs().filter(|job| {
-        Declaration::is_abandoned(job.declaration.as_ref())
-            && !one_shot::has_run_since(state, job, job.updated_at)
-    });
+    let jobs = jobs.iter().filter(|job| !one_shot::has_run_since(state, job, job.updated_at));
     let removals = removals.chain(jobs.map(|job| Change::RemoveCronJob { name: job.name.clone() }));
     removals.collect::<Vec<_>>().into_iter().for_each(|removal| builder.propose(removal));
 }
 
 /// Removes the secrets and configs that were pruned with such a service, once nothing uses them.
 pub(crate) fn remove_abandoned_contents(builder: &mut PlanBuilder) {
-    let state = builder.state();
     let abandoned =
-        state.contents().filter(|content| Declaration::is_abandoned(content.declaration.as_ref()));
-    let unused = abandoned.filter(|content| {
+        builder.select(State::content_map, |content| Declaration::is_abandoned(content.declaration.as_ref()));
+    let state = builder.state();
+    let unused = abandoned.iter().filter(|content| {
         state.content_user(content.id).is_none() && state.backup_policy_using(content).is_none()
     });
     let removals =
@@ -86,12 +84,11 @@ pub(crate) fn remove_abandoned_contents(builder: &mut PlanBuilder) {
 
 /// Removes networks that their stacks no longer declare, once nothing uses them.
 pub(crate) fn remove_abandoned_networks(builder: &mut PlanBuilder) {
-    let state = builder.state();
-    let is_abandoned = |network: &&Arc<Network>| {
-        Declaration::is_abandoned(network.declaration.as_ref())
-            && state.describe_network_user(network.id).is_none()
-    };
-    let unused: Vec<NetworkId> = state.networks().filter(is_abandoned).map(|network| network.id).collect();
+    let abandoned =
+        builder.select(State::network_map, |network| Declaration::is_abandoned(network.declaration.as_ref()));
+    let ids = abandoned.iter().map(|network| network.id);
+    let unused: Vec<NetworkId> =
+        ids.filter(|id| builder.state().describe_network_user(*id).is_none()).collect();
     unused.into_iter().for_each(|network| builder.propose(Change::RemoveNetwork { network }));
 }
 

@@ -3,12 +3,18 @@
 use super::{Change, State};
 use crate::ids::NodeId;
 use crate::model::{BackupPolicy, BackupRun, Content, ContentKind};
+use imbl::OrdMap;
 use std::sync::Arc;
 
 impl State {
     /// The backup policy of a volume, or the cluster's backup policy if `volume` is empty.
     pub fn backup_policy(&self, volume: &str) -> Option<&Arc<BackupPolicy>> {
         self.backup_policies.get(volume)
+    }
+
+    /// All backup policies as a persistent map, which can be compared cheaply with that of another state.
+    pub(crate) fn backup_policy_map(&self) -> &OrdMap<String, Arc<BackupPolicy>> {
+        &self.backup_policies
     }
 
     /// Whether a volume's backups go to this node.

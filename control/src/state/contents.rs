@@ -4,6 +4,7 @@ use super::State;
 use crate::ids::{ContentId, PayloadId};
 use crate::model::{Content, ContentFile, ContentKind, HttpReference, Payload, Service, ServiceSpec};
 use crate::time::Timestamp;
+use imbl::OrdMap;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -37,6 +38,11 @@ impl State {
     /// Looks up a secret, config or credential by ID.
     pub fn content(&self, id: ContentId) -> Option<&Arc<Content>> {
         self.contents.get(&id)
+    }
+
+    /// All secrets, configs and credentials as a persistent map, which can be compared cheaply with that of another state.
+    pub(crate) fn content_map(&self) -> &OrdMap<ContentId, Arc<Content>> {
+        &self.contents
     }
 
     /// Looks up a secret, config or credential by kind and name.
@@ -88,17 +94,11 @@ impl State {
         self.contents.ptr_eq(&other.contents)
     }
 
-    /// Whether the two states are known to need the same secret and config data, because every table that holds or
-    /// refers to such data is unchanged. It only compares pointers, so false negatives are possible.
-    pub(crate) fn needs_the_same_payloads(&self, other: &Self) -> bool {
+    /// Whether the two states are known to have the same secrets, configs, credentials, payloads and certificates.
+    pub(crate) fn shares_payloads_with(&self, other: &Self) -> bool {
         self.contents.ptr_eq(&other.contents)
             && self.payloads.ptr_eq(&other.payloads)
             && self.certificates.ptr_eq(&other.certificates)
-            && self.releases.ptr_eq(&other.releases)
-            && self.manifests.ptr_eq(&other.manifests)
-            && self.cron_jobs.ptr_eq(&other.cron_jobs)
-            && self.services.ptr_eq(&other.services)
-            && self.tasks.ptr_eq(&other.tasks)
     }
 
     /// Whether two payloads have the same bytes. Identical data can be stored under two IDs.
@@ -176,10 +176,7 @@ impl State {
 
     fn needed_payloads(&self) -> BTreeSet<PayloadId> {
         let mut needed = BTreeSet::new();
-        for service in self.services() {
-            needed.extend(service.spec.task.payload_ids().chain(service.desired_spec().task.payload_ids()));
-            needed.extend(service.previous.iter().flat_map(|revision| revision.spec.task.payload_ids()));
-        }
+        needed.extend(self.services().flat_map(|service| service.payload_ids()));
         needed.extend(self.cron_jobs().flat_map(|job| job.job.task.payload_ids()));
         needed.extend(self.releases().flat_map(|release| release.payload_ids()));
         needed.extend(self.manifests().flat_map(|it| it.values.values().copied()));
@@ -193,5 +190,13 @@ impl State {
             }
         }
         needed
+    }
+}
+
+impl Service {
+    /// The payloads of its current and pending specs, and of its revisions.
+    pub(crate) fn payload_ids(&self) -> impl Iterator<Item = PayloadId> {
+        let earlier = self.previous.iter().map(|revision| &revision.spec);
+        earlier.chain([&self.spec, self.desired_spec()]).flat_map(|spec| spec.task.payload_ids())
     }
 }

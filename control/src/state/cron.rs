@@ -5,6 +5,7 @@ use crate::ids::ServiceId;
 use crate::model::{CronJob, CronRun, CronRunState, EnvVar, Service, ServiceSpec, local_name};
 use crate::schedule::{self, Due, format_utc};
 use crate::time::WallTime;
+use imbl::OrdMap;
 use std::sync::Arc;
 
 /// The environment variable that identifies a run, for use as an idempotency key.
@@ -16,12 +17,17 @@ impl State {
         self.cron_jobs.get(name)
     }
 
+    /// All cron jobs as a persistent map, which can be compared cheaply with that of another state.
+    pub(crate) fn cron_job_map(&self) -> &OrdMap<String, Arc<CronJob>> {
+        &self.cron_jobs
+    }
+
     /// Returns a copy of the state in which the cron job is replaced by a placeholder service for its next run, and
     /// that service's ID.
     pub(crate) fn with_next_run(&self, job: &CronJob) -> (Self, ServiceId) {
         let mut state = self.clone();
         let run = Arc::new(job.placeholder_service());
-        state.cron_jobs.remove(&job.name);
+        state.delete_cron_job(&job.name);
         state.put_service(run.clone());
         (state, run.id)
     }

@@ -31,6 +31,7 @@ mod subset;
 mod syncs;
 mod tables;
 mod templates;
+mod volume_names;
 mod volumes;
 
 pub(crate) use apply::Transaction;
@@ -41,6 +42,7 @@ pub use response::RequestResult;
 pub(crate) use service_features::ServiceFeature;
 pub use snapshot::Snapshot;
 pub(crate) use subset::Replacement;
+pub(crate) use volume_names::VolumeUser;
 
 use crate::ids::*;
 use crate::model::*;
@@ -91,6 +93,12 @@ macro_rules! define {
             http_references: OrdMap<crate::model::HttpReference, u32>,
             /// The host and path of each route that a service has, or would have if its labels were read.
             route_claims: OrdSet<(rswarm_routes::HostRule, String, ServiceId)>,
+            /// The services that publish each port number.
+            port_holders: OrdSet<(u16, ServiceId)>,
+            /// The users of volumes, by the part of the volume's name that is the same in all their slots.
+            volume_users: OrdMap<String, OrdSet<VolumeUser>>,
+            /// The name of each volume that a node has reported, with that node.
+            copy_holders: OrdSet<(String, NodeId)>,
         }
 
         impl State {$(
@@ -353,14 +361,18 @@ impl State {
         self.nodes.ptr_eq(&other.nodes)
     }
 
+    /// Whether the two states are known to have the same settings, feature level and holds.
+    pub(crate) fn has_same_cluster(&self, other: &Self) -> bool {
+        match (&self.cluster, &other.cluster) {
+            (Some(one), Some(other)) => Arc::ptr_eq(one, other),
+            (one, other) => one.is_none() && other.is_none(),
+        }
+    }
+
     /// Whether the two states may differ in anything other than tasks. It only compares pointers, so false positives
     /// are possible.
     pub fn differs_outside_tasks(&self, other: &Self) -> bool {
-        let same_cluster = match (&self.cluster, &other.cluster) {
-            (Some(one), Some(other)) => Arc::ptr_eq(one, other),
-            (one, other) => one.is_none() && other.is_none(),
-        };
-        let is_same = same_cluster
+        let is_same = self.has_same_cluster(other)
             && self.nodes.ptr_eq(&other.nodes)
             && self.services.ptr_eq(&other.services)
             && self.networks.ptr_eq(&other.networks)

@@ -5,6 +5,7 @@ use super::release_history::{original_release, release_before_withdrawal, releas
 use crate::model::history::Selector;
 use crate::model::legacy;
 use crate::model::{Release, ReleaseOutcome};
+use imbl::OrdMap;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -19,6 +20,11 @@ impl State {
         }
         let open = created.iter().find(|release| release.outcome == Some(ReleaseOutcome::InProgress));
         open.or(created.last()).copied()
+    }
+
+    /// All releases as a persistent map, which can be compared cheaply with that of another state.
+    pub(crate) fn release_map(&self) -> &OrdMap<(String, u64), Arc<Release>> {
+        &self.releases
     }
 
     /// The retained releases of the stack (apply set) named `owner`, oldest first.

@@ -1,8 +1,9 @@
 //! An index of the services with each uncommon feature, so that a reconcile pass does not have to visit all others.
 
-use super::State;
+use super::{State, VolumeUser};
 use crate::ids::ServiceId;
 use crate::model::{Declaration, Mount, PortMode, Service};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// A property of a service that follows from the service alone.
@@ -84,12 +85,35 @@ impl State {
         let old = self.services.insert(service.id, service.clone());
         self.index_features(service.id, old.as_deref(), Some(&service));
         self.index_route_claims(old.as_deref(), Some(&service));
+        self.index_ports(old.as_deref(), Some(&service));
+        self.index_volume_user(VolumeUser::Service(service.id), old.as_deref(), Some(&service));
     }
 
     pub(super) fn delete_service(&mut self, id: ServiceId) {
         let old = self.services.remove(&id);
         self.index_features(id, old.as_deref(), None);
         self.index_route_claims(old.as_deref(), None);
+        self.index_ports(old.as_deref(), None);
+        self.index_volume_user(VolumeUser::Service(id), old.as_deref(), None);
+    }
+
+    /// The services that publish a port with this number, by ID.
+    pub(super) fn services_on_port(&self, port: u16) -> impl Iterator<Item = &Arc<Service>> {
+        let range = (port, ServiceId(0))..=(port, ServiceId(u64::MAX));
+        self.port_holders.range(range).map(|(_, id)| &self.services[id])
+    }
+
+    fn index_ports(&mut self, old: Option<&Service>, new: Option<&Service>) {
+        let [old, new] = [old, new].map(|service| {
+            let ports = service
+                .into_iter()
+                .flat_map(|service| service.endpoint.ports.iter().map(|port| (port.published, service.id)));
+            BTreeSet::from_iter(ports)
+        });
+        for holder in old.difference(&new) {
+            self.port_holders.remove(holder);
+        }
+        self.port_holders.extend(new.difference(&old).copied());
     }
 
     fn index_features(&mut self, id: ServiceId, old: Option<&Service>, new: Option<&Service>) {

@@ -83,7 +83,6 @@ macro_rules! define {
                     next_raft: snapshot.next_raft,
                     cluster: snapshot.cluster,
                     removed_nodes: snapshot.removed_nodes.into_iter().collect(),
-                    volumes: snapshot.volumes.into_iter().collect(),
                     requests: snapshot.requests.into_iter().collect(),
                     events: snapshot.events.into_iter().collect(),
                     forgotten: snapshot.forgotten,
@@ -93,6 +92,9 @@ macro_rules! define {
                     $(state.$table.insert(object.$field.to_owned(), object);)?
                     $(state.$put(object);)?
                 })+
+                for (node, names) in snapshot.volumes {
+                    state.change_copies(node, |state| drop(state.volumes.insert(node, names)));
+                }
                 for (node, network, address) in snapshot.gateways {
                     state.put_gateway(node, network, address);
                 }

@@ -122,7 +122,7 @@ impl State {
             Replacement::Cluster(cluster) => self.cluster = Some(cluster),
             Replacement::Service(service) => self.store_service(service),
             Replacement::Task(task) => self.put_task(task),
-            Replacement::CronJob(it) => drop(self.cron_jobs.insert(it.name.clone(), it)),
+            Replacement::CronJob(it) => self.put_cron_job(it),
             Replacement::Release(it) => drop(self.releases.insert((it.set.owner.clone(), it.number), it)),
             Replacement::BackupPolicy(it) => drop(self.backup_policies.insert(it.volume.clone(), it)),
             Replacement::Sync(it) => drop(self.syncs.insert(it.name.clone(), it)),

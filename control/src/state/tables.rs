@@ -31,14 +31,15 @@ macro_rules! each_table {
             cluster_volumes: String => Volume [record ClusterVolume] [key name]
                 [restore Hold(Deletions)],
             /// The copies of volumes that each node has reported.
-            volume_reports: NodeId => VolumeReport [record VolumeReport] [key node] [restore Keep],
+            volume_reports: NodeId => VolumeReport [record VolumeReport] [put put_volume_report]
+                [restore Keep],
             /// A recent disk counter of each node that has one.
             disk_counters: NodeId => DiskCounter [record DiskCounter] [key node] [restore Keep],
             /// All Kubernetes objects, by namespace, kind and name.
             manifests: (String, String, String) => Manifest [record Manifest] [put put_manifest]
                 [restore Hold(Deletions)],
             /// All cron jobs, by name.
-            cron_jobs: String => CronJob [record CronJob] [key name]
+            cron_jobs: String => CronJob [record CronJob] [put put_cron_job]
                 [restore Reset(end_cron_runs), Hold(CronJobs)],
             /// The backup policies, by volume name. The cluster's own policy is stored under the empty name.
             backup_policies: String => BackupPolicy [record BackupPolicy] [key volume]

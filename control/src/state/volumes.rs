@@ -55,6 +55,24 @@ impl State {
         reported.iter().cloned().chain(default_copies)
     }
 
+    /// Those of a node's [copies](Self::copies_on) that have this name.
+    pub(crate) fn copies_named(&self, node: NodeId, name: &str) -> Vec<VolumeCopy> {
+        let reported = self.reported_copies(node);
+        let from = reported.partition_point(|copy| copy.name.as_str() < name);
+        let mut copies =
+            Vec::from_iter(reported[from..].iter().take_while(|copy| copy.name == name).cloned());
+        let has_active = copies.iter().any(|copy| copy.location == CopyLocation::Active);
+        if !has_active && self.volumes_on(node).is_some_and(|names| names.contains(name)) {
+            copies.push(VolumeCopy { name: name.to_owned(), ..VolumeCopy::default() });
+        }
+        copies
+    }
+
+    /// Whether the nodes are known to have reported the same volumes in both states.
+    pub(crate) fn shares_copies_with(&self, other: &Self) -> bool {
+        self.volumes.ptr_eq(&other.volumes) && self.volume_reports.ptr_eq(&other.volume_reports)
+    }
+
     /// All volumes as a persistent map, which can be compared cheaply with that of another state.
     pub(crate) fn volume_map(&self) -> &OrdMap<String, Arc<Volume>> {
         &self.cluster_volumes

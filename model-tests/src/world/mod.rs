@@ -31,6 +31,8 @@ use volumes::{Contents, Mounted};
 pub const STEP: Duration = Duration::from_millis(50);
 /// The leader's own machine: it does not accept tasks, and its heartbeats always arrive.
 pub const BOOTSTRAP_NODE: &str = "m1";
+/// A fast world compares the leader's plan with one without caches at every so many log indexes.
+const FAST_PLAN_CHECK_INTERVAL: u64 = 5;
 /// More rounds between the leader and the nodes than one moment can need.
 const ROUNDS_MAX: usize = 100;
 
@@ -47,7 +49,7 @@ pub struct World {
     pub backup: State,
     /// What the containers of [versioned images](crate::image) have done.
     pub events: Vec<(Timestamp, Event)>,
-    /// Whether to keep no log, and to skip the checks of caches and deltas, which take most of the time.
+    /// Whether to keep no log, and to skip most checks of caches and deltas, which take most of the time.
     pub is_fast: bool,
     /// Whether entries leave gaps between their indexes, as they do when others propose too.
     pub skips_indexes: bool,
@@ -461,14 +463,16 @@ impl World {
         let plan = self.control_loop.0.reconcile(&self.state, &self.heartbeats, self.now);
         self.due = plan.wake_at.unwrap_or(Timestamp(u64::MAX));
         assert!(self.due > self.now, "what is due now is done now");
+        if !self.is_fast || self.state.applied_index().is_multiple_of(FAST_PLAN_CHECK_INTERVAL) {
+            let afresh = tick(&self.state, &self.heartbeats, self.now);
+            assert_eq!(plan, afresh, "the leader's caches must not affect the plan");
+        }
         if self.is_fast {
             if !plan.changes.is_empty() {
                 self.commit(plan.changes).expect("a plan can be applied to the state it was drawn from");
             }
             return;
         }
-        let afresh = tick(&self.state, &self.heartbeats, self.now);
-        assert_eq!(plan, afresh, "the leader's caches must not affect the plan");
         if plan.changes.is_empty() {
             return;
         }

@@ -139,7 +139,7 @@ fn images(
     volume: &Volume,
     credential: impl Fn(&str, &str) -> Option<PayloadId>,
 ) -> Vec<MoveImage> {
-    let index = VolumeIndex::new(state);
+    let index = VolumeIndex::around_volume(state, &volume.name);
     let members =
         index.users(&volume.name).filter(|(unit, used)| used.in_placement_group && unit.is_active());
     let services: Vec<&Arc<Service>> = members.map(|(unit, _)| &unit.service).collect();

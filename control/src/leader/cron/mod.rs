@@ -11,9 +11,13 @@ pub use crate::admission::cron_recovery::{after_quorum_loss, missed_since_backup
 pub(crate) use runs::is_busy;
 
 use crate::model::CronJob;
+use crate::reconcile::agenda::{Agenda, Scheduled};
 use crate::reconcile::plan::PlanBuilder;
 use crate::schedule;
+use crate::state::State;
 use crate::time::WallTime;
+use crate::util::diff::before_and_after;
+use imbl::OrdMap;
 use std::sync::Arc;
 
 /// Maximum number of runs that start in one reconcile pass.
@@ -38,13 +42,16 @@ pub(crate) fn format_time(job: &CronJob, at: WallTime) -> String {
 /// Reconciles all cron jobs. At most `starts_left` runs start; the rest wait for the next pass, which these changes
 /// trigger.
 pub(crate) fn reconcile(builder: &mut PlanBuilder, starts_left: &mut usize) {
-    let mut jobs: Vec<Arc<CronJob>> = builder.state().cron_jobs().cloned().collect();
+    let wall_now = builder.wall_now;
+    let (agenda, state) = builder.cache_and_state::<Agenda<CronJob>>();
+    let mut jobs = agenda.due(state, wall_now);
     jobs.iter().for_each(|job| runs::update_blocked_runs(builder, job));
     let Some(now) = builder.wall_now else { return };
     jobs.sort_by_cached_key(|job| job.next.map(|next| next.after(job.offset())));
     times::forget_removed(builder);
     let is_held = builder.state().holds(crate::model::Activity::CronJobs);
     for before in jobs {
+        let changes_before = builder.len();
         let mut step = |step: &mut dyn FnMut(&mut PlanBuilder, &CronJob)| {
             if let Some(job) = builder.state().cron_job(&before.name).cloned() {
                 step(builder, &job);
@@ -58,6 +65,28 @@ pub(crate) fn reconcile(builder: &mut PlanBuilder, starts_left: &mut usize) {
             step(&mut |builder, job| times::queue_due_run(builder, job, now));
             step(&mut |builder, job| runs::start_queued(builder, job, now, starts_left));
         }
-        step(&mut |builder, job| runs::prune(builder, job, now));
+        let mut has_surplus = false;
+        step(&mut |builder, job| has_surplus = runs::prune(builder, job, now));
+
+        let start = before.next.map(|next| next.after(before.offset()));
+        let is_idle =
+            builder.len() == changes_before && !has_surplus && before.active_runs().next().is_none();
+        if is_idle && start.is_none_or(|start| start > now) {
+            builder.caches.get_or_default::<Agenda<CronJob>>().sleep(&before.name, start);
+        }
+    }
+    let next_start = builder.caches.get_or_default::<Agenda<CronJob>>().next_wakeup();
+    next_start.into_iter().for_each(|start| builder.wake_at_wall(start));
+}
+
+impl Scheduled for CronJob {
+    fn table(state: &State) -> &OrdMap<String, Arc<Self>> {
+        state.cron_job_map()
+    }
+
+    /// The jobs whose runs have lost their services.
+    fn woken_between(before: &State, after: &State) -> Vec<String> {
+        let changes = before.service_map().diff(after.service_map()).map(before_and_after);
+        changes.filter_map(|(old, new)| old.filter(|_| new.is_none())?.run_of.clone()).collect()
     }
 }

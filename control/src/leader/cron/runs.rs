@@ -120,8 +120,9 @@ fn set_spec(service: &Service, spec: ServiceSpec) -> Change {
 }
 
 /// Removes the services of finished runs that exceed the history limits, and clears references to services that no
-/// longer exist.
-pub(super) fn prune(builder: &mut PlanBuilder, job: &CronJob, now: WallTime) {
+/// longer exist. Returns whether there were any, including those that have to stay for now.
+pub(super) fn prune(builder: &mut PlanBuilder, job: &CronJob, now: WallTime) -> bool {
+    let mut has_surplus = false;
     let mut successful = job.spec.keep_successful;
     let mut failed = job.spec.keep_failed;
     for run in job.history.iter().rev().filter(|run| !run.is_active()) {
@@ -132,6 +133,7 @@ pub(super) fn prune(builder: &mut PlanBuilder, job: &CronJob, now: WallTime) {
             *remaining -= 1;
             continue;
         }
+        has_surplus = true;
         let retained_until =
             run.finished_at.filter(|_| run.manual && service.is_some()).map(|at| at.after(MANUAL_RETENTION));
         // Ignore a retention deadline that is too far in the future: it was recorded by a clock that ran ahead.
@@ -143,6 +145,7 @@ pub(super) fn prune(builder: &mut PlanBuilder, job: &CronJob, now: WallTime) {
             builder.propose(job.record(Some(run.state), CronRun { service: None, ..run.clone() }));
         }
     }
+    has_surplus
 }
 
 /// Whether a run is running, or has tasks that have not stopped yet.

@@ -19,7 +19,9 @@ struct CheckedSchedules(BTreeMap<String, (Schedule, [WallTime; 2], WallTime)>);
 
 pub(super) fn forget_removed(builder: &mut PlanBuilder) {
     let (checked, state) = builder.cache_and_state::<CheckedSchedules>();
-    checked.0.retain(|name, _| state.cron_job(name).is_some());
+    if checked.0.len() > state.cron_job_map().len() {
+        checked.0.retain(|name, _| state.cron_job(name).is_some());
+    }
 }
 
 /// Recomputes the next run time if it is unset, disagrees with this leader's time zone database, or came from a clock

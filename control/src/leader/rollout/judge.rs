@@ -55,15 +55,20 @@ pub(crate) struct Judgment {
 
 /// Records the outcomes of releases in progress. A stack's latest release can still succeed after it has failed.
 pub(crate) fn record_release_outcomes(builder: &mut PlanBuilder) {
-    let state = builder.state();
-    let is_open = |release: &&Arc<Release>| match release.outcome {
-        Some(ReleaseOutcome::InProgress) => true,
-        Some(ReleaseOutcome::Failed) => {
-            state.releases_of(&release.set.owner).last().is_some_and(|last| last.number == release.number)
-        }
-        _ => false,
+    let mut open =
+        builder.select(State::release_map, |release| release.outcome == Some(ReleaseOutcome::InProgress));
+    let failed =
+        builder.select(State::release_map, |release| release.outcome == Some(ReleaseOutcome::Failed));
+    let is_latest = |release: &Arc<Release>| {
+        builder
+            .state()
+            .releases_of(&release.set.owner)
+            .last()
+            .is_some_and(|last| last.number == release.number)
     };
-    for release in state.releases().filter(is_open).cloned().collect::<Vec<_>>() {
+    open.extend(failed.into_iter().filter(is_latest));
+    open.sort_by(|one, other| (&one.set.owner, one.number).cmp(&(&other.set.owner, other.number)));
+    for release in open {
         let next = builder.state().release_to_judge(&release.set.owner, release.index);
         if next.is_none_or(|next| next.number != release.number) {
             continue;

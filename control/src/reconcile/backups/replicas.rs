@@ -4,22 +4,38 @@
 use super::source::check_supported;
 use crate::model::{Activity, BackupPolicy, BackupSpec, Consistency};
 use crate::reconcile::plan::PlanBuilder;
+use crate::reconcile::volumes::ChangedVolumes;
 use crate::rules::volume_use::{VolumeIndex, depends_on_node_or_task, list};
 use crate::state::{Change, State};
 use std::collections::BTreeSet;
 
+/// The last state in which all policies followed their templates.
+#[derive(Default)]
+struct LastSettled(State);
+
 /// Follows the replicas as they are added and removed.
 pub(super) fn reconcile(builder: &mut PlanBuilder) {
-    let templates: Vec<_> =
-        builder.state().backup_policies().filter(|policy| policy.is_template()).cloned().collect();
+    let templates = builder.select(State::backup_policy_map, BackupPolicy::is_template);
+    let (last, state) = builder.cache_and_state::<LastSettled>();
+    let last = std::mem::take(&mut last.0);
     if templates.is_empty() {
         return;
     }
-    let index = VolumeIndex::new(builder.state());
-    for template in templates {
-        for change in apply_template(builder.state(), &index, &template) {
-            builder.propose(change);
+    let is_unchanged = last.backup_policy_map().ptr_eq(state.backup_policy_map())
+        && ChangedVolumes::between(&last, state).is_empty();
+
+    let changes_before = builder.len();
+    if !is_unchanged {
+        let index = VolumeIndex::new(builder.state());
+        for template in templates {
+            for change in apply_template(builder.state(), &index, &template) {
+                builder.propose(change);
+            }
         }
+    }
+    if builder.len() == changes_before {
+        let (last, state) = builder.cache_and_state::<LastSettled>();
+        last.0 = state.clone();
     }
 }
 

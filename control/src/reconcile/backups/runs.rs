@@ -5,14 +5,16 @@ use super::replicas;
 use super::repositories::{record_removed_nodes, record_snapshot};
 use super::source::{StartError, current_copy, readable_copy};
 use crate::model::{BackupPolicy, BackupResult, BackupRun, Consistency, Service, Task};
+use crate::reconcile::agenda::{Agenda, Scheduled};
 use crate::reconcile::orchestrator::one_shot;
 use crate::reconcile::plan::PlanBuilder;
 use crate::rules::volume_use::VolumeIndex;
 use crate::schedule;
 use crate::state::{Change, State};
 use crate::time::WallTime;
-use std::cell::OnceCell;
+use imbl::OrdMap;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The number of concurrent backup runs on a node at which further scheduled runs wait.
@@ -38,18 +40,22 @@ pub(crate) fn reconcile(builder: &mut PlanBuilder) {
     super::verify::remove_leftovers(builder);
     replicas::reconcile(builder);
     fail_interrupted_runs(builder);
-    let Some(now) = builder.wall_now else { return };
-    let mut policies: Vec<_> =
-        builder.state().backup_policies().filter(|policy| !policy.is_template()).cloned().collect();
+    let wall_now = builder.wall_now;
+    let (agenda, state) = builder.cache_and_state::<Agenda<BackupPolicy>>();
+    let mut policies = agenda.due(state, wall_now);
+    let Some(now) = wall_now else { return };
     policies.sort_by_key(|policy| policy.next);
-    let index = OnceCell::new();
     for before in policies {
+        if before.is_template() {
+            builder.caches.get_or_default::<Agenda<BackupPolicy>>().sleep(&before.volume, None);
+            continue;
+        }
         let state = builder.state();
         let mut policy = BackupPolicy::clone(&before);
         update_schedule(&mut policy, now);
         record_removed_nodes(state, &mut policy);
         if policy.run.is_none() && policy.next.is_some_and(|next| next <= now) {
-            let index = index.get_or_init(|| VolumeIndex::new(state));
+            let index = &VolumeIndex::around_volume(state, &policy.volume);
             let should_wait = active_run(state, index, &policy, now).is_some()
                 || possible_client(state, index, &policy).is_some();
             match run_wait_end(&policy).filter(|end| should_wait && *end > now) {
@@ -62,7 +68,25 @@ pub(crate) fn reconcile(builder: &mut PlanBuilder) {
         }
         if policy != *before {
             builder.propose(policy.into_change());
+        } else if policy.next.is_none_or(|next| next > now) {
+            builder.caches.get_or_default::<Agenda<BackupPolicy>>().sleep(&policy.volume, policy.next);
         }
+    }
+    let next = builder.caches.get_or_default::<Agenda<BackupPolicy>>().next_wakeup();
+    next.into_iter().for_each(|next| builder.wake_at_wall(next));
+}
+
+impl Scheduled for BackupPolicy {
+    fn table(state: &State) -> &OrdMap<String, Arc<Self>> {
+        state.backup_policy_map()
+    }
+
+    /// A removed node may have been the destination of any policy.
+    fn woken_between(before: &State, after: &State) -> Vec<String> {
+        if before.shares_nodes_with(after) {
+            return Vec::new();
+        }
+        after.backup_policy_map().keys().cloned().collect()
     }
 }
 
@@ -239,8 +263,7 @@ fn fail_interrupted_runs(builder: &mut PlanBuilder) {
     // Fall back to cluster time, so that tasks stopped for the backup need not wait until a new leader knows the
     // wall-clock time.
     let now = builder.wall_now.unwrap_or(WallTime(builder.now.0));
-    let running: Vec<_> = builder.state().backup_policies().filter(|it| it.run.is_some()).cloned().collect();
-    for policy in running {
+    for policy in builder.select(State::backup_policy_map, |policy| policy.run.is_some()) {
         let state = builder.state();
         let mut policy = BackupPolicy::clone(&policy);
         let Some(BackupRun { node: Some(node), generation, .. }) = policy.run else { continue };

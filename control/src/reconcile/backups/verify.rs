@@ -133,10 +133,10 @@ pub fn scratch_volumes(state: &State) -> BTreeSet<String> {
     let prefixes = state.namespaces().map(|namespace| qualify(&namespace.name, VERIFICATION_PREFIX));
     let mut volumes = BTreeSet::new();
     for prefix in prefixes.chain([VERIFICATION_PREFIX.to_owned()]) {
-        let reported = state.volume_reports().flat_map(|report| {
-            let from = report.copies.partition_point(|copy| copy.name < prefix);
-            report.copies[from..].iter().map(|copy| &copy.name).take_while(|name| name.starts_with(&prefix))
-        });
+        let holders = state.copy_holders(&prefix);
+        let reported =
+            holders.filter(|(name, node)| state.reported_copies(*node).iter().any(|copy| copy.name == *name));
+        let reported = reported.map(|(name, _)| name);
         let recorded = state.volumes_with_prefix(&prefix).map(|volume| &volume.name);
         volumes.extend(reported.chain(recorded).filter(|name| scratch_owner(name).is_some()).cloned());
     }
@@ -145,9 +145,7 @@ pub fn scratch_volumes(state: &State) -> BTreeSet<String> {
 
 /// Removes the objects of verifications that have finished or were interrupted.
 pub(crate) fn remove_leftovers(builder: &mut PlanBuilder) {
-    let networks: Vec<_> =
-        builder.state().networks().filter(|it| is_verification(&it.name)).cloned().collect();
-    for network in networks {
+    for network in builder.select(State::network_map, |network| is_verification(&network.name)) {
         let expires_at = network.meta.updated_at.after(LEASE);
         if expires_at > builder.now {
             builder.wake_at(expires_at);

@@ -50,7 +50,7 @@ pub(super) fn initial_home_candidates(state: &State, task: &Task) -> Option<(BTr
     if preferred.is_none() && !volumes.iter().any(|volume| volume.has_group) {
         return None;
     }
-    let index = VolumeIndex::new(state);
+    let index = VolumeIndex::around_volume(state, &first.name);
     let (units, names) = index.placement_group(state, &first.name);
     let services = list(units.iter().map(|unit| &unit.service.spec.name).collect::<BTreeSet<_>>());
     let placed =

@@ -39,7 +39,12 @@ pub fn non_kubernetes_users(state: &State, name: &str) -> BTreeSet<String> {
         let declaration = service.or(state.cron_job(user).map(|it| &it.declaration)).and_then(Option::as_ref);
         declaration.is_none_or(|it| !it.source_kind().is_kubernetes())
     };
-    VolumeIndex::new(state).services(name).into_iter().filter(is_native).map(str::to_owned).collect()
+    VolumeIndex::around_volume(state, name)
+        .services(name)
+        .into_iter()
+        .filter(is_native)
+        .map(str::to_owned)
+        .collect()
 }
 
 /// Whether a service still needs tasks: it is neither scaled to zero nor a finished job.

@@ -132,7 +132,7 @@ pub fn data_loss_warnings(before: &State, after: &State, node: NodeId) -> Vec<St
 
 /// The volumes in the placement group of the volume `name` that are being moved.
 pub fn moving_group_volumes<'a>(state: &'a State, name: &str) -> Vec<&'a Arc<Volume>> {
-    let (_, names) = VolumeIndex::new(state).placement_group(state, name);
+    let (_, names) = VolumeIndex::around_volume(state, name).placement_group(state, name);
     names.iter().filter_map(|name| state.volume(name)).filter(|volume| volume.transfer.is_some()).collect()
 }
 

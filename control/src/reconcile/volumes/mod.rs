@@ -4,6 +4,7 @@
 //! each volume's home node (`homes`), moves the volume when its services must leave that node (`moves`), and replaces
 //! tasks that use an outdated copy. See `docs/design/volumes.md`.
 
+mod changes;
 pub(crate) mod deletion;
 mod homes;
 mod inventory;
@@ -16,6 +17,7 @@ mod switches;
 mod warnings;
 
 pub use crate::model::VOLUMES_MAX;
+pub(crate) use changes::ChangedVolumes;
 pub use deletion::{active_users, has_work, non_kubernetes_users};
 pub use inventory::{
     VolumeListing, data_loss_warnings, list_volumes, moving_group_volumes, node_with_copy,
@@ -34,12 +36,14 @@ pub(crate) use warnings::volume_warnings;
 use crate::ids::{NodeId, ServiceId, TaskId};
 use crate::level;
 use crate::model::{
-    CopyLocation, Desired, MoveStage, Task, VolumeCopy, VolumeOrigin, VolumeReport, is_volume_name,
+    BackupPolicy, CopyLocation, Desired, MoveStage, Task, VolumeCopy, VolumeOrigin, VolumeReport,
+    is_volume_name,
 };
 use crate::reconcile::plan::PlanBuilder;
 use crate::rules::volume_use::{self, VolumeIndex};
 use crate::state::{Change, State};
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 /// Maximum length of a stored move error, in characters.
 const ERROR_CHARS_MAX: usize = 400;
@@ -86,21 +90,56 @@ pub fn record_reported_copies(state: &State, node: NodeId, mut copies: Vec<Volum
         .then(|| Change::NoteVolumeCopies(Box::new(VolumeReport { node, copies })))
 }
 
+/// What the last visit of the volumes has left for the next.
+#[derive(Default)]
+struct LastVisit {
+    state: State,
+    /// The volumes that need another visit even if nothing about them changes.
+    open: BTreeSet<String>,
+}
+
 /// Brings the volumes' records up to date. Returns the services whose slots may need changes as a result.
 pub(crate) fn reconcile_volumes(builder: &mut PlanBuilder) -> BTreeSet<ServiceId> {
-    let mut affected = BTreeSet::new();
     if builder.state().feature_level() < level::VOLUME_OBJECTS {
-        return affected;
+        return BTreeSet::new();
     }
-    let index = VolumeIndex::new(builder.state());
+    let (last, state) = builder.cache_and_state::<LastVisit>();
+    let mut changed = ChangedVolumes::between(&last.state, state);
+    if let ChangedVolumes::Around(names) = &mut changed {
+        names.append(&mut last.open);
+    }
+    last.state = state.clone();
+    let index = changed.index(state);
+
+    let changes_before = builder.len();
+    let affected = reconcile_indexed(builder, &index);
+    // The plan may never be committed.
+    let has_changes = builder.len() > changes_before;
+    let (last, state) = builder.cache_and_state::<LastVisit>();
+    last.open = if has_changes { index.names().clone() } else { unsettled_volumes(state, &index) };
+    affected
+}
+
+/// The volumes whose next step depends on the time, or on services that do not use them.
+fn unsettled_volumes(state: &State, index: &VolumeIndex) -> BTreeSet<String> {
+    let volumes = index.names().iter().filter_map(|name| state.volume(name));
+    let waiting = volumes.filter(|volume| {
+        volume.transfer.is_some() || volume.stale.iter().any(|copy| copy.expires_at.is_some())
+    });
+    let misplaced = index.slots.iter().filter_map(|slot| moves::misplaced_homes(state, slot));
+    let misplaced = misplaced.flatten().map(|(volume, _)| volume);
+    waiting.chain(misplaced).map(|volume| volume.name.clone()).collect()
+}
+
+fn reconcile_indexed(builder: &mut PlanBuilder, index: &VolumeIndex) -> BTreeSet<ServiceId> {
+    let mut affected = BTreeSet::new();
     let before = builder.state().volume_map().clone();
-    let names: BTreeSet<&String> = index.used_volumes().chain(before.keys()).collect();
-    for name in &names {
-        homes::reconcile(builder, &index, name);
+    for name in index.names() {
+        homes::reconcile(builder, index, name);
     }
-    moves::advance(builder, &index);
-    moves::start_needed_moves(builder, &index);
-    for name in names.into_iter().filter(|name| before.get(*name) != builder.state().volume(name)) {
+    moves::advance(builder, index);
+    moves::start_needed_moves(builder, index);
+    for name in index.names().iter().filter(|name| before.get(*name) != builder.state().volume(name)) {
         affected.extend(index.users(name).map(|(unit, _)| unit.service.id));
         // Also reconcile services with lost tasks on the previous home node: a task with an older spec is not in the
         // index, but may have been waiting for that node.
@@ -109,7 +148,8 @@ pub(crate) fn reconcile_volumes(builder: &mut PlanBuilder) -> BTreeSet<ServiceId
         let lost = home.into_iter().flat_map(|home| state.tasks_on(home)).filter(|task| state.is_lost(task));
         affected.extend(lost.map(|task| task.service));
     }
-    for (service, task) in tasks_to_evict(builder.state(), &index) {
+    let backups = builder.select(State::backup_policy_map, |policy| policy.run.is_some());
+    for (service, task) in tasks_to_evict(builder.state(), index, &backups) {
         builder.set_desired_state(task, Desired::Shutdown);
         affected.insert(service);
     }
@@ -118,12 +158,15 @@ pub(crate) fn reconcile_volumes(builder: &mut PlanBuilder) -> BTreeSet<ServiceId
 
 /// The tasks that must stop, because their volume copy is no longer current, or is about to be frozen for a move or
 /// backup.
-fn tasks_to_evict(state: &State, index: &VolumeIndex) -> BTreeSet<(ServiceId, TaskId)> {
+fn tasks_to_evict(
+    state: &State,
+    index: &VolumeIndex,
+    backups: &[Arc<BackupPolicy>],
+) -> BTreeSet<(ServiceId, TaskId)> {
     let runs = |task: &Task| task.is_live() && task.is_wanted();
     let mut evicted = BTreeSet::new();
-    for volume in
-        state.cluster_volumes().filter(|volume| volume.restart_before != 0 || volume.is_finalizing())
-    {
+    let volumes = index.names().iter().filter_map(|name| state.volume(name));
+    for volume in volumes.filter(|volume| volume.restart_before != 0 || volume.is_finalizing()) {
         // Check all tasks on the home and target nodes too: a task with an older spec may use a volume that its service
         // no longer mounts.
         let is_swapped = volume.is_finalizing() || volume.origin != VolumeOrigin::Stored;
@@ -139,7 +182,7 @@ fn tasks_to_evict(state: &State, index: &VolumeIndex) -> BTreeSet<(ServiceId, Ta
             }
         }
     }
-    for name in state.backup_policies().map(|policy| &policy.volume) {
+    for name in backups.iter().map(|policy| &policy.volume) {
         let tasks = state.node_quiesced_for_backup(name).into_iter().flat_map(|node| state.tasks_on(node));
         let uses_volume =
             |task: &Task| volume_use::task_volume_uses(state, task).iter().any(|used| used.name == *name);

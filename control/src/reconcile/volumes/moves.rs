@@ -35,7 +35,7 @@ pub fn is_awaited_after_move(service: &Service, running: u32, desired: u32) -> b
 /// Advances each volume move whose current phase is complete, and aborts those that cannot continue.
 pub(super) fn advance(builder: &mut PlanBuilder, index: &VolumeIndex) {
     let mut moves: BTreeMap<(u64, NodeId), Vec<Arc<Volume>>> = BTreeMap::new();
-    for volume in builder.state().cluster_volumes() {
+    for volume in index.names().iter().filter_map(|name| builder.state().volume(name)) {
         if let Some(transfer) = &volume.transfer {
             moves.entry((transfer.generation, transfer.target)).or_default().push(volume.clone());
         }
@@ -93,21 +93,12 @@ pub fn awaited_run_warning(state: &State, name: &str) -> Option<String> {
 /// Starts volume moves for placement groups whose tasks cannot start or be updated on the node that has their volumes.
 pub(super) fn start_needed_moves(builder: &mut PlanBuilder, index: &VolumeIndex) {
     let mut seen = BTreeSet::new();
-    for unit in index.slots.iter().filter(|unit| unit.is_active()) {
+    for unit in &index.slots {
         let state = builder.state();
-        let homes = unit
-            .volume_uses
-            .iter()
-            .filter(|used| used.in_placement_group)
-            .filter_map(|used| state.volume(&used.name));
-        let homes: Vec<_> = homes
-            .filter_map(|volume| Some((volume, state.node(volume.single_scope_home_node()?)?)))
-            .collect();
-        let Some((first, home)) = homes.first() else { continue };
-        let is_misplaced =
-            homes.iter().any(|(_, other)| other.id != home.id || must_leave_node(&[unit], other));
+        let Some(homes) = misplaced_homes(state, unit) else { continue };
+        let (first, home) = homes[0];
         // A healthy task is left alone, even if the scheduler would now place it elsewhere.
-        if !is_misplaced || !needs_placement(state, unit) || seen.contains(&first.name) {
+        if !needs_placement(state, unit) || seen.contains(&first.name) {
             continue;
         }
         let (units, names) = index.placement_group(state, &first.name);
@@ -124,6 +115,20 @@ pub(super) fn start_needed_moves(builder: &mut PlanBuilder, index: &VolumeIndex)
             None => planned.flatten().into_iter().flatten().for_each(|change| builder.propose(change)),
         }
     }
+}
+
+/// The volumes of an active slot with their home nodes, if it cannot run there.
+pub(super) fn misplaced_homes<'a>(
+    state: &'a State,
+    unit: &VolumeSlot,
+) -> Option<Vec<(&'a Arc<Volume>, &'a Arc<Node>)>> {
+    let uses = unit.volume_uses.iter().filter(|used| used.in_placement_group);
+    let volumes = uses.filter_map(|used| state.volume(&used.name));
+    let homes: Vec<_> =
+        volumes.filter_map(|volume| Some((volume, state.node(volume.single_scope_home_node()?)?))).collect();
+    let (_, home) = homes.first()?;
+    let is_misplaced = homes.iter().any(|(_, other)| other.id != home.id || must_leave_node(&[unit], other));
+    (is_misplaced && unit.is_active()).then_some(homes)
 }
 
 /// Returns the changes that start moving all volumes in the placement group of the volume `name` to `target`, or to the

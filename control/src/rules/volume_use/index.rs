@@ -9,7 +9,8 @@ use crate::model::{
     Affinity, AffinityRule, Desired, Node, NodeStatus, OnNodeLoss, PortMode, Service, Slot, Task, VolumeCopy,
     VolumeOrigin, VolumeScope, local_name, matching,
 };
-use crate::state::{ServiceFeature, State};
+use crate::state::{ServiceFeature, State, VolumeUser};
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -80,41 +81,67 @@ impl VolumeSlot {
     }
 }
 
-/// The users and the copies of all volumes.
+/// The users and the copies of all volumes, or of those [around](Self::around) some.
 #[derive(Default)]
 pub(crate) struct VolumeIndex {
     pub(crate) slots: Vec<VolumeSlot>,
     /// For each volume, its users as (slot index, index into that slot's `volume_uses`).
     users_by_volume: BTreeMap<String, Vec<(usize, usize)>>,
     copies: BTreeMap<String, Vec<(NodeId, VolumeCopy)>>,
+    /// The volumes that have a record or a user.
+    names: BTreeSet<String>,
 }
 
 impl VolumeIndex {
     pub(crate) fn new(state: &State) -> Self {
         let mut index = Self::default();
-        let reporting = state.volumes().map(|(node, _)| node).chain(state.volume_reports().map(|it| it.node));
-        for node in
-            reporting.collect::<BTreeSet<_>>().into_iter().filter(|node| is_cluster_member(state, *node))
-        {
-            for copy in state.copies_on(node) {
-                index.copies.entry(copy.name.clone()).or_default().push((node, copy));
-            }
+        for (name, node) in member_holders(state, "") {
+            index.add_copies(state, name, *node);
         }
         let names = index.copies.keys().chain(state.volume_map().keys());
-        let mut users: BTreeSet<ServiceId> = names.filter_map(|name| anonymous_owner(name)).collect();
-        users.extend(state.services_with(ServiceFeature::Data).map(|service| service.id));
-        for service in users.into_iter().filter_map(|id| state.service(id)) {
-            index.add(state, service, service.is_finished_run());
+        let mut services: BTreeSet<ServiceId> = names.filter_map(|name| anonymous_owner(name)).collect();
+        services.extend(state.services_with(ServiceFeature::Data).map(|service| service.id));
+        let jobs = state.cron_jobs().map(|job| VolumeUser::CronJob(job.name.clone()));
+        for user in services.into_iter().map(VolumeUser::Service).chain(jobs) {
+            index.add_slots(slots_of(state, &user));
         }
-        for job in state.cron_jobs().filter(|job| job.job.task.mounts().next().is_some()) {
-            let mut runs = job.active_runs().filter_map(|run| state.service(run.service?));
-            index.add(
-                state,
-                &Arc::new(job.placeholder_service()),
-                runs.any(|run| run.meta.version > job.version),
-            );
-        }
+        index.names.extend(state.volume_map().keys().cloned());
         index
+    }
+
+    /// The part of the index with these volumes, the other volumes of their users, and so on. For each of those, it
+    /// answers like the whole.
+    pub(crate) fn around(state: &State, mut names: BTreeSet<String>) -> Self {
+        let mut slots = BTreeMap::new();
+        let mut open = Vec::from_iter(names.iter().cloned());
+        while let Some(name) = open.pop() {
+            let owner = anonymous_owner(&name).map(VolumeUser::Service);
+            for user in state.possible_volume_users(&name).into_iter().chain(&owner) {
+                let Entry::Vacant(entry) = slots.entry(user.clone()) else { continue };
+                let uses = entry.insert(slots_of(state, user)).iter().flat_map(|slot| &slot.volume_uses);
+                open.extend(uses.map(|used| used.name.clone()).filter(|name| names.insert(name.clone())));
+            }
+        }
+
+        let mut index = Self::default();
+        slots.into_values().for_each(|slots| index.add_slots(slots));
+        for name in &names {
+            for (_, node) in member_holders(state, name).take_while(|(held, _)| held == name) {
+                index.add_copies(state, name, *node);
+            }
+        }
+        index.names.extend(names.into_iter().filter(|name| state.volume(name).is_some()));
+        index
+    }
+
+    /// The part of the index [around](Self::around) one volume.
+    pub(crate) fn around_volume(state: &State, name: &str) -> Self {
+        Self::around(state, [name.to_owned()].into())
+    }
+
+    /// The names of the volumes that have a record or a user.
+    pub(crate) fn names(&self) -> &BTreeSet<String> {
+        &self.names
     }
 
     /// Returns the copies of one volume, without building the whole index.
@@ -187,54 +214,86 @@ impl VolumeIndex {
         (units.into_iter().map(|position| &self.slots[position]).collect(), names)
     }
 
-    fn add(&mut self, state: &State, service: &Arc<Service>, is_idle: bool) {
-        let has_anonymous_volumes = anonymous_prefix(service, Slot::Replica(0)).is_some_and(|prefix| {
-            let service_prefix = &prefix[..prefix.len() - 8];
-            self.copy_names_with_prefix(service_prefix).next().is_some()
-                || state.volumes_with_prefix(service_prefix).next().is_some()
-        });
-        if !has_anonymous_volumes && !ServiceFeature::Data.is_of(service) {
-            return;
-        }
-        let mut slots: BTreeMap<Slot, Vec<Arc<Task>>> = BTreeMap::new();
-        for task in state.tasks_of(service.id).filter(|task| task.desired != Desired::Remove) {
-            slots.entry(task.slot).or_default().push(task.clone());
-        }
-        if slots.is_empty() {
-            let count =
-                service.effective_mode().replicas().filter(|_| !service.spec.mode.is_job()).unwrap_or(1);
-            slots.extend(
-                service
-                    .spec
-                    .slot_numbers(count.clamp(1, SLOTS_MAX))
-                    .map(|number| (Slot::Replica(number), Vec::new())),
-            );
-        }
-        for (slot, mut tasks) in slots {
-            tasks.sort_by_key(|task| task.meta.number);
-            let mut uses = slot_volume_uses(state, service, &service.spec.task, slot);
-            if let Some(prefix) = anonymous_prefix(service, slot) {
-                let new = self.copy_names_with_prefix(&prefix).filter(|name| state.volume(name).is_none());
-                uses.extend(new.filter_map(|name| anonymous_volume_use(name, slot)));
-            }
-            if service.is_finished_run() && !tasks.iter().any(|task| task.is_live()) {
-                // A finished cron run only matters as evidence that a new volume was written to, so ignore its use of
-                // volumes that are already known to have data.
-                uses.retain(|used| {
-                    state.volume(&used.name).is_some_and(|it| it.origin != VolumeOrigin::Stored)
-                });
-            }
-            for (position, used) in uses.iter().enumerate() {
-                self.users_by_volume.entry(used.name.clone()).or_default().push((self.slots.len(), position));
-            }
-            self.slots.push(VolumeSlot { service: service.clone(), slot, tasks, volume_uses: uses, is_idle });
-        }
+    fn add_copies(&mut self, state: &State, name: &str, node: NodeId) {
+        let copies = state.copies_named(node, name).into_iter().map(|copy| (node, copy));
+        self.copies.entry(name.to_owned()).or_default().extend(copies);
     }
 
-    fn copy_names_with_prefix<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = &'a String> {
-        let from = self.copies.range(prefix.to_owned()..).map(|(name, _)| name);
-        from.take_while(move |name| name.starts_with(prefix))
+    fn add_slots(&mut self, slots: Vec<VolumeSlot>) {
+        for slot in slots {
+            for (position, used) in slot.volume_uses.iter().enumerate() {
+                self.users_by_volume.entry(used.name.clone()).or_default().push((self.slots.len(), position));
+                self.names.insert(used.name.clone());
+            }
+            self.slots.push(slot);
+        }
     }
+}
+
+/// The names of the volumes that a service or cron job uses, in any of its slots.
+pub(crate) fn used_volume_names(state: &State, user: &VolumeUser) -> impl Iterator<Item = String> + use<> {
+    slots_of(state, user).into_iter().flat_map(|slot| slot.volume_uses).map(|used| used.name)
+}
+
+/// The slots of a service or cron job; none if it does not exist, or has no data.
+fn slots_of(state: &State, user: &VolumeUser) -> Vec<VolumeSlot> {
+    match user {
+        VolumeUser::Service(id) => {
+            let Some(service) = state.service(*id) else { return Vec::new() };
+            service_slots(state, service, service.is_finished_run())
+        }
+        VolumeUser::CronJob(name) => {
+            let job = state.cron_job(name).filter(|job| job.job.task.mounts().next().is_some());
+            let Some(job) = job else { return Vec::new() };
+            let mut runs = job.active_runs().filter_map(|run| state.service(run.service?));
+            let has_current_run = runs.any(|run| run.meta.version > job.version);
+            service_slots(state, &Arc::new(job.placeholder_service()), has_current_run)
+        }
+    }
+}
+
+fn service_slots(state: &State, service: &Arc<Service>, is_idle: bool) -> Vec<VolumeSlot> {
+    let has_anonymous_volumes = anonymous_prefix(service, Slot::Replica(0)).is_some_and(|prefix| {
+        let service_prefix = &prefix[..prefix.len() - 8];
+        member_holders(state, service_prefix).next().is_some()
+            || state.volumes_with_prefix(service_prefix).next().is_some()
+    });
+    if !has_anonymous_volumes && !ServiceFeature::Data.is_of(service) {
+        return Vec::new();
+    }
+    let mut slots: BTreeMap<Slot, Vec<Arc<Task>>> = BTreeMap::new();
+    for task in state.tasks_of(service.id).filter(|task| task.desired != Desired::Remove) {
+        slots.entry(task.slot).or_default().push(task.clone());
+    }
+    if slots.is_empty() {
+        let count = service.effective_mode().replicas().filter(|_| !service.spec.mode.is_job()).unwrap_or(1);
+        let numbers = service.spec.slot_numbers(count.clamp(1, SLOTS_MAX));
+        slots.extend(numbers.map(|number| (Slot::Replica(number), Vec::new())));
+    }
+
+    let volume_slot = |(slot, mut tasks): (Slot, Vec<Arc<Task>>)| {
+        tasks.sort_by_key(|task| task.meta.number);
+        let mut uses = slot_volume_uses(state, service, &service.spec.task, slot);
+        if let Some(prefix) = anonymous_prefix(service, slot) {
+            let reported = BTreeSet::from_iter(member_holders(state, &prefix).map(|(name, _)| name));
+            let new = reported.into_iter().filter(|name| state.volume(name).is_none());
+            uses.extend(new.filter_map(|name| anonymous_volume_use(name, slot)));
+        }
+        if service.is_finished_run() && !tasks.iter().any(|task| task.is_live()) {
+            // A finished cron run only matters as evidence that a new volume was written to, so ignore its use of
+            // volumes that are already known to have data.
+            uses.retain(|used| {
+                state.volume(&used.name).is_some_and(|volume| volume.origin != VolumeOrigin::Stored)
+            });
+        }
+        VolumeSlot { service: service.clone(), slot, tasks, volume_uses: uses, is_idle }
+    };
+    slots.into_iter().map(volume_slot).collect()
+}
+
+/// The [holders of copies](State::copy_holders) that have not left the cluster.
+fn member_holders<'a>(state: &'a State, prefix: &'a str) -> impl Iterator<Item = &'a (String, NodeId)> {
+    state.copy_holders(prefix).filter(|(_, node)| is_cluster_member(state, *node))
 }
 
 /// Why these slots can never run on one node, although each can run somewhere.

@@ -2,13 +2,13 @@
 
 mod index;
 
-pub(crate) use index::{NodeCopies, VolumeIndex, VolumeSlot, colocation_conflict, list};
+pub(crate) use index::{NodeCopies, VolumeIndex, VolumeSlot, colocation_conflict, list, used_volume_names};
 
 use crate::ids::NodeId;
 use crate::level;
 use crate::model::{
-    Mode, Mount, Node, Observed, OnNodeLoss, PortMode, STACK_LABEL, Service, Slot, Step, Task, TaskSpec,
-    Volume, VolumeKind, VolumeScope, VolumeState, sibling,
+    Mode, Mount, Node, Observed, OnNodeLoss, PortMode, Service, Slot, Step, Task, TaskSpec, Volume,
+    VolumeKind, VolumeScope, VolumeState, sibling,
 };
 use crate::rules::template::Placeholders;
 use crate::state::{Change, State};
@@ -294,9 +294,7 @@ fn host_path_use(
     {
         return None;
     }
-    let stack = service.declaration.as_ref().map(|declaration| &declaration.owner);
-    let labeled = service.spec.labels.get(STACK_LABEL).map(|stack| sibling(&service.spec.name, stack));
-    let owner = stack.or(labeled.as_ref()).unwrap_or(service.workload_name());
+    let owner = service.host_path_owner();
     let path = placeholders.expand(source);
     let path = if path == "/" { &path } else { path.trim_end_matches('/') };
     // Slot 1 always uses the shared volume name, so that scaling the service does not change the name that a slot uses.

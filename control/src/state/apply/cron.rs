@@ -33,13 +33,13 @@ impl Transaction {
         job.version = self.index;
         job.updated_at = self.proposed_at;
         job.declaration = declaration.cloned();
-        self.state.cron_jobs.insert(name.clone(), Arc::new(job));
+        self.state.put_cron_job(Arc::new(job));
         Ok(())
     }
 
     pub(super) fn remove_cron_job(&mut self, name: &str) -> Result<(), StaleProposal> {
         self.cron_job_mut(name)?;
-        self.state.cron_jobs.remove(name);
+        self.state.delete_cron_job(name);
         self.remove_runs(|service| service.run_of.as_deref() == Some(name))
     }
 

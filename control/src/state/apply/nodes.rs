@@ -110,8 +110,10 @@ impl Transaction {
         }
         self.state.nodes.remove(&id);
         self.state.removed_nodes.insert(id, self.proposed_at);
-        self.state.volumes.remove(&id);
-        self.state.volume_reports.remove(&id);
+        self.state.change_copies(id, |state| {
+            state.volumes.remove(&id);
+            state.volume_reports.remove(&id);
+        });
         self.state.disk_counters.remove(&id);
         self.state.remove_gateways(|node, _| node == id);
         self.record_event(Object::Node(id), EventKind::Removed);
@@ -124,16 +126,20 @@ impl Transaction {
         if self.state.node(id).is_none() {
             return;
         }
-        let names = Arc::make_mut(self.state.volumes.entry(id).or_default());
+        let mut names = self.state.volumes_on(id).cloned().unwrap_or_default();
         names.retain(|name| !lost.contains(name));
         for name in gained.iter().filter(|name| !lost.contains(name)) {
             if names.len() < VOLUMES_MAX {
                 names.insert(name.clone());
             }
         }
-        if names.is_empty() {
-            self.state.volumes.remove(&id);
-        }
+        self.state.change_copies(id, |state| {
+            if names.is_empty() {
+                state.volumes.remove(&id);
+            } else {
+                state.volumes.insert(id, Arc::new(names));
+            }
+        });
     }
 
     /// Records a node's routes and conditions. Like [`Self::record_volumes`], it does not raise the node's version.

@@ -497,7 +497,7 @@ impl crate::state::State {
     /// A service other than `id` that prevents publishing `port`. Host-mode ports do not conflict with each other
     /// here; the scheduler keeps such tasks apart.
     pub fn port_holder(&self, id: ServiceId, port: &crate::model::PublishedPort) -> Option<&Arc<Service>> {
-        self.services().filter(|service| service.id != id).find(|service| {
+        self.services_on_port(port.published).filter(|service| service.id != id).find(|service| {
             service.endpoint.ports.iter().any(|existing| {
                 existing.overlaps(port)
                     && (existing.mode == PortMode::Ingress || port.mode == PortMode::Ingress)

@@ -32,9 +32,9 @@ impl Transaction {
 
     pub(super) fn record_volume_copies(&mut self, report: &VolumeReport) -> Result<(), StaleProposal> {
         if report.copies.is_empty() || self.state.node(report.node).is_none() {
-            self.state.volume_reports.remove(&report.node);
+            self.state.change_copies(report.node, |state| drop(state.volume_reports.remove(&report.node)));
         } else {
-            self.state.volume_reports.insert(report.node, Arc::new(report.clone()));
+            self.state.put_volume_report(Arc::new(report.clone()));
         }
 
         let waiting = self.state.cluster().filter(|_| self.state.awaits_volume_report(report.node));
