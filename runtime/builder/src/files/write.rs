@@ -4,14 +4,19 @@ use std::collections::HashMap;
 use std::fs::{self, File, Permissions};
 use std::io::{self, Write};
 use std::os::unix::fs::{PermissionsExt, lchown, symlink};
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicUsize, Ordering};
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, anyhow};
 use rustix::fs::{AtFlags, CWD, Mode, Timestamps, XattrFlags, lsetxattr, mknodat, utimensat};
 use rustix::io::Errno;
 
 use super::{Changes, Data, Entry, Kind};
 use crate::cache::{Cache, TempPath};
+
+/// Files of this size and more are copied by several threads.
+const LARGE_FILE_BYTES: u64 = 256 << 10;
+const COPY_THREADS_MAX: usize = 4;
 
 impl Changes<'_> {
     /// Writes the entries to a new temporary directory. Stops early if `check_canceled` returns an error.
@@ -20,7 +25,7 @@ impl Changes<'_> {
         cache.check_space(self.entries().map(|(_, entry)| size(entry)).fold(0, u64::saturating_add))?;
         let root = cache.temp_directory()?;
         let mut first_links = HashMap::new();
-        let failed = |path: &Path| format!("cannot write /{}", path.display());
+        let mut large_files = Vec::new();
         for (path, entry) in self.entries() {
             check_canceled()?;
             let first = match entry.kind {
@@ -28,13 +33,17 @@ impl Changes<'_> {
                 _ => path,
             };
             let target = root.0.join(path);
-            let created = if first == path {
-                create(cache, &target, &entry.kind)
-            } else {
+            let created = if first != path {
                 fs::hard_link(root.0.join(first), &target)
+            } else if let Some(source) = large_source(cache, &entry.kind) {
+                large_files.push((source, path));
+                File::create_new(target).map(drop)
+            } else {
+                create(cache, &target, &entry.kind)
             };
             created.with_context(|| failed(path))?;
         }
+        fill_in_parallel(&root.0, &large_files, check_canceled)?;
         // Set the metadata in a second pass, because new files change their directory's mtime and inherit its default
         // ACL.
         for (path, entry) in self.entries().rev() {
@@ -42,6 +51,48 @@ impl Changes<'_> {
         }
         Ok(root)
     }
+}
+
+fn failed(path: &Path) -> String {
+    format!("cannot write /{}", path.display())
+}
+
+/// Where the data of a large file comes from.
+fn large_source(cache: &Cache, kind: &Kind) -> Option<PathBuf> {
+    match kind {
+        Kind::File { data: Data::Cached(hash), size: LARGE_FILE_BYTES.., .. } => Some(cache.file_path(hash)),
+        Kind::File { data: Data::Disk(source), size: LARGE_FILE_BYTES.., .. } => Some(source.clone()),
+        _ => None,
+    }
+}
+
+/// Copies each source into an empty file below `root`. Only the calling thread checks for cancellation.
+fn fill_in_parallel(
+    root: &Path,
+    files: &[(PathBuf, &Path)],
+    check_canceled: &dyn Fn() -> Result<()>,
+) -> Result<()> {
+    let next = AtomicUsize::new(0);
+    let work = |check_canceled: &dyn Fn() -> Result<()>| {
+        while let Some((source, path)) = files.get(next.fetch_add(1, Ordering::Relaxed)) {
+            let fill = || {
+                io::copy(&mut File::open(source)?, &mut File::options().write(true).open(root.join(path))?)
+            };
+            let filled = check_canceled().and_then(|()| fill().with_context(|| failed(path)));
+            filled.inspect_err(|_| next.store(files.len(), Ordering::Relaxed))?;
+        }
+        anyhow::Ok(())
+    };
+    let threads =
+        std::thread::available_parallelism().map_or(1, usize::from).min(COPY_THREADS_MAX).min(files.len());
+    std::thread::scope(|scope| {
+        let spawn = |_| std::thread::Builder::new().spawn_scoped(scope, || work(&|| Ok(())));
+        let helpers: Vec<_> = (1..threads).flat_map(spawn).collect();
+        work(check_canceled)?;
+        helpers
+            .into_iter()
+            .try_for_each(|helper| helper.join().map_err(|_| anyhow!("a copying thread panicked"))?)
+    })
 }
 
 fn create(cache: &Cache, path: &Path, kind: &Kind) -> io::Result<()> {
