@@ -1,7 +1,7 @@
 //! Decides whether a service's current revision has served.
 
 use crate::ids::ServiceId;
-use crate::model::{FailureAction, Observed, RevisionOutcome, Service};
+use crate::model::{FailureAction, Observed, RevisionOutcome, Service, Task};
 use crate::reconcile::convergence::{self, ConvergenceStatus};
 use crate::reconcile::orchestrator::one_shot;
 use crate::reconcile::plan::PlanBuilder;
@@ -20,6 +20,13 @@ enum Finding {
 /// Records the outcome of a service's current revision once it has one.
 pub(crate) fn record_revision_outcome(builder: &mut PlanBuilder, id: ServiceId) {
     let Some(service) = builder.state().service(id).cloned() else { return };
+    // A large service has few unsettled slots, so this spares most passes a visit of all its tasks.
+    if service.update_status.is_none() && !service.held && !service.skips_run {
+        let unsettled = builder.unsettled_slots(&service);
+        if unsettled.values().flatten().any(|task| is_starting(builder.state(), task)) {
+            return;
+        }
+    }
     match judge(builder.state(), &service, builder.now) {
         Finding::Open => {}
         Finding::MonitoredUntil(due) => builder.wake_at(due),
@@ -110,10 +117,10 @@ fn has_completed_run(state: &State, service: &Service) -> bool {
             .is_some_and(|progress| progress.completed >= progress.replicas)
 }
 
-/// A quick test, which spares each pass the count of a large service's tasks while they start.
 fn has_starting_task(state: &State, service: &Service) -> bool {
-    let mut tasks = state.tasks_of(service.id);
-    tasks.any(|task| {
-        task.observed < Observed::Running && task.node.is_some() && task.is_wanted() && !state.is_lost(task)
-    })
+    state.tasks_of(service.id).any(|task| is_starting(state, task))
+}
+
+fn is_starting(state: &State, task: &Task) -> bool {
+    task.observed < Observed::Running && task.node.is_some() && task.is_wanted() && !state.is_lost(task)
 }

@@ -7,7 +7,7 @@ use crate::model::{Availability, Desired, Node, Observed, Service, Slot, Task};
 use crate::reconcile::plan::PlanBuilder;
 use crate::state::{State, TaskMap};
 use crate::time::Timestamp;
-use crate::util::diff::before_and_after;
+use crate::util::diff::{before_and_after, changed_keys};
 use imbl::OrdMap;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -82,7 +82,7 @@ struct SettledSlots {
     changed_slots: BTreeSet<Slot>,
     nodes: OrdMap<NodeId, Arc<Node>>,
     /// Nodes on which the service's tasks may not stay.
-    ineligible_nodes: Vec<NodeId>,
+    ineligible_nodes: BTreeSet<NodeId>,
 }
 
 impl SlotCache {
@@ -122,7 +122,7 @@ impl SlotCache {
             unsettled: Arc::default(),
             changed_slots: cached.slots.keys().copied().collect(),
             nodes: OrdMap::new(),
-            ineligible_nodes: Vec::new(),
+            ineligible_nodes: BTreeSet::new(),
         });
         settled.checked_at = now;
         // A slot with a single task can become settled only through a change, not through the passage of time.
@@ -138,11 +138,14 @@ impl SlotCache {
                 }
             }
         }
-        if !settled.nodes.ptr_eq(state.node_map()) {
-            settled.nodes = state.node_map().clone();
-            settled.ineligible_nodes =
-                state.nodes().filter(|node| needs_task_check(service, node)).map(|node| node.id).collect();
+        for id in changed_keys(&settled.nodes, state.node_map()) {
+            if state.node(*id).is_some_and(|node| needs_task_check(service, node)) {
+                settled.ineligible_nodes.insert(*id);
+            } else {
+                settled.ineligible_nodes.remove(id);
+            }
         }
+        settled.nodes = state.node_map().clone();
         let ineligible_tasks = settled.ineligible_nodes.iter().flat_map(|node| state.tasks_on(*node));
         let displaced_slots =
             ineligible_tasks.filter(|task| task.service == service.id).map(|task| task.slot);
