@@ -25,7 +25,10 @@ use std::time::Duration;
 /// Interval of a node's heartbeats.
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
 /// The longest interval, for the largest clusters.
-pub const HEARTBEAT_INTERVAL_MAX: Duration = Duration::from_secs(1);
+pub const HEARTBEAT_INTERVAL_MAX: Duration = Duration::from_secs(2);
+/// The longest interval of a node with fenced tasks. A reply confirms the heartbeat before, so a lease has to outlast
+/// two intervals and their delays.
+pub const FENCED_HEARTBEAT_INTERVAL_MAX: Duration = Duration::from_secs(1);
 /// The cluster-wide heartbeat rate above which the heartbeat interval is lengthened.
 const HEARTBEATS_PER_SECOND_MAX: u64 = 2_000;
 /// Time without a heartbeat after which a node is suspect and gets no new connections.
@@ -54,9 +57,9 @@ pub const LEASE_GRACE: Duration = Duration::from_secs(4);
 /// slower than the leader's.
 pub const FENCED_AFTER: Duration = Duration::from_secs(12);
 
-/// Upper bound of the adaptive timeout after which a node is suspect.
+/// Upper bound of the adaptive timeout after which a node is suspect, for each second of a longer heartbeat interval.
 const SUSPECT_MAX: Duration = Duration::from_secs(5);
-/// Upper bound of the adaptive timeout after which a node is down.
+/// The same for the timeout after which a node is down.
 const DOWN_MAX: Duration = Duration::from_secs(15);
 
 /// Time that a new leader gives nodes to reach it before it places new tasks, if more than one node is
@@ -145,13 +148,14 @@ impl Heartbeats {
 
     /// Records a heartbeat of a node.
     pub fn record_heartbeat(&mut self, node: NodeId, at: Timestamp) {
-        let late_range = (self.nodes.len() >= congestion::NODES_MIN)
-            .then(|| self.interval() + HEARTBEAT_INTERVAL * 2..DOWN_MAX);
+        let interval = self.interval();
+        let late_range =
+            (self.nodes.len() >= congestion::NODES_MIN).then(|| interval + HEARTBEAT_INTERVAL * 2..DOWN_MAX);
         let heartbeat =
             self.nodes.entry(node).or_insert(LastHeartbeat { at, longest_gap: HEARTBEAT_INTERVAL });
         let gap = at.since(heartbeat.at.max(self.tracking_since));
         // A gap this long was an outage, and does not reflect the node's normal jitter.
-        if gap < DOWN_AFTER {
+        if gap < DOWN_AFTER.max(interval * 5 / 2) {
             heartbeat.longest_gap = gap.max(heartbeat.longest_gap.mul_f32(0.9)).max(HEARTBEAT_INTERVAL);
         }
         // Only `set_back` makes it earlier. If cluster time stepped back and forth between two reconcile passes, the node
@@ -259,13 +263,16 @@ impl Heartbeats {
     }
 
     fn timeouts_after(&self, heartbeat: Option<&LastHeartbeat>) -> (Duration, Duration) {
-        let gap = heartbeat
-            .map_or(Duration::ZERO, |it| it.longest_gap)
-            .max(self.interval())
-            .max(self.congestion.gap());
+        let interval = self.interval();
+        let gap = heartbeat.map_or(Duration::ZERO, |heartbeat| heartbeat.longest_gap);
+        let gap = gap.max(interval).max(self.congestion.gap());
+        let seconds = (interval.as_millis() as u32).div_ceil(1_000);
         // After a leader change, nodes need a moment to open a session with the new leader.
         let suspect_min = if heartbeat.is_some() { SUSPECT_AFTER } else { SUSPECT_AFTER * 2 };
-        ((gap * 5 / 2).clamp(suspect_min, SUSPECT_MAX), (gap * 5).clamp(DOWN_AFTER, DOWN_MAX))
+        (
+            (gap * 5 / 2).clamp(suspect_min, SUSPECT_MAX * seconds),
+            (gap * 5).clamp(DOWN_AFTER, DOWN_MAX * seconds),
+        )
     }
 }
 
@@ -496,7 +503,8 @@ mod tests {
 
     #[test]
     fn the_interval_and_the_timeouts_grow_with_the_cluster() {
-        for (nodes, interval_ms, down_ms) in [(500, 250, 2_500), (1_000, 500, 2_500), (3_000, 1_000, 5_000)] {
+        let sizes = [(500, 250, 2_500), (1_000, 500, 2_500), (2_000, 1_000, 5_000), (5_000, 2_000, 10_000)];
+        for (nodes, interval_ms, down_ms) in sizes {
             let mut heartbeats = Heartbeats::new(Timestamp(0));
             (0..nodes).for_each(|node| heartbeats.record_heartbeat(NodeId(node), Timestamp(0)));
             assert_eq!(

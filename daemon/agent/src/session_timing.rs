@@ -5,7 +5,7 @@ use rswarm_control::reconcile::liveness::{HEARTBEAT_INTERVAL, HEARTBEAT_INTERVAL
 use std::ops::Range;
 use std::time::Duration;
 
-/// The bounds of the timeout for messages from the leader, which grows with the heartbeat interval.
+/// The bounds of the timeout for messages from the leader, which grows with the heartbeat interval up to a second.
 pub(super) const LEADER_TIMEOUT: Range<Duration> = Duration::from_millis(1500)..Duration::from_millis(2500);
 /// The maximum timeout for messages from a leader that has recently been slow.
 const SLOW_LEADER_TIMEOUT_MAX: Duration = Duration::from_secs(15);
@@ -48,6 +48,7 @@ impl SessionTiming {
     /// How long the leader may send nothing before the node looks for another one.
     pub(super) fn leader_timeout(&self) -> Duration {
         let timeout = (self.interval * 4).clamp(LEADER_TIMEOUT.start, LEADER_TIMEOUT.end);
+        let timeout = timeout.max(self.interval * 5 / 2);
         let delay = self.longest_gap.saturating_sub(self.interval);
         if self.interval > HEARTBEAT_INTERVAL {
             (timeout + delay * 4).min(SLOW_LEADER_TIMEOUT_MAX)
@@ -98,8 +99,8 @@ mod tests {
 
     #[test]
     fn only_large_clusters_wait_for_a_slow_leader_and_spread_their_attempts() {
-        for (interval_ms, calm_ms, slow_ms, jitter_ms) in [(250, 1_500, 1_500, 0), (1_000, 2_500, 6_500, 750)]
-        {
+        let intervals = [(250, 1_500, 1_500, 0), (1_000, 2_500, 6_500, 750), (2_000, 5_000, 5_000, 1_750)];
+        for (interval_ms, calm_ms, slow_ms, jitter_ms) in intervals {
             let mut timing = SessionTiming::default();
             let interval = Duration::from_millis(interval_ms);
             timing.record_reply(interval);

@@ -12,6 +12,8 @@ const BYTES_PER_SECOND: u64 = 100_000_000;
 const MESSAGE_OVERHEAD_BYTES: u64 = 100_000;
 /// The maximum delay of a delta.
 const DELAY_MAX: Duration = Duration::from_millis(1500);
+/// In larger clusters, the maximum delay is this value times the number of sessions.
+const DELAY_PER_SESSION: Duration = Duration::from_micros(600);
 /// The maximum delay of an urgent table delta: one that stops traffic to a task, or that a certificate order is waiting
 /// for.
 const URGENT_DELAY_MAX: Duration = Duration::from_millis(50);
@@ -66,7 +68,7 @@ impl DeltaRate {
         Self {
             next_targeted: now,
             next_urgent: now + delay.min(URGENT_DELAY_MAX.max(URGENT_DELAY_PER_SESSION * sessions as u32)),
-            next_regular: now + delay.min(DELAY_MAX),
+            next_regular: now + delay.min(DELAY_MAX.max(DELAY_PER_SESSION * sessions as u32)),
             next_forced: now + ACK_WAIT_MAX,
             lagging_max: lagging_max(sessions),
         }

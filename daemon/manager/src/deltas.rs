@@ -4,6 +4,7 @@
 
 use super::cluster::StateView;
 use super::delta_rate::DeltaRate;
+use super::part_snapshots::PartSnapshots;
 use super::session_progress::SessionProgress;
 use super::threads;
 use bytes::Bytes;
@@ -15,7 +16,7 @@ use rswarm_proto::convert;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
-use tokio::sync::{Notify, OnceCell, Semaphore, SemaphorePermit, watch};
+use tokio::sync::{Notify, Semaphore, SemaphorePermit, watch};
 use tokio::task::JoinError;
 use tokio::time::Instant;
 
@@ -95,29 +96,18 @@ pub struct LatestState {
     pub state: Arc<State>,
     /// Whether any service publishes a port.
     pub is_published: bool,
-    encoded_parts: Arc<Mutex<BTreeMap<DirectoryPart, Arc<OnceCell<Bytes>>>>>,
+    snapshots: Arc<PartSnapshots>,
 }
 
 impl LatestState {
-    fn new(number: u64, state: Arc<State>) -> Self {
+    fn new(number: u64, state: Arc<State>, snapshots: PartSnapshots) -> Self {
         let is_published = endpoints::is_published(&state);
-        Self { sequence: number, state, is_published, encoded_parts: Arc::default() }
+        Self { sequence: number, state, is_published, snapshots: Arc::new(snapshots) }
     }
 
-    /// Returns an encoded full snapshot of one part of the endpoint directory. It may be large, so it is encoded only
-    /// once, on a blocking thread.
-    pub async fn encode_full_part(&self, part: DirectoryPart) -> Result<Bytes, JoinError> {
-        let cell = {
-            let mut cache = self.encoded_parts.lock().unwrap_or_else(PoisonError::into_inner);
-            cache.entry(part).or_default().clone()
-        };
-        let encode = || {
-            let state = self.state.clone();
-            rswarm_base::background::spawn_blocking(move || {
-                convert::encode_part(&endpoints::full_snapshot(&state, part))
-            })
-        };
-        cell.get_or_try_init(encode).await.cloned()
+    /// The messages that give a node one whole part of the endpoint directory: a snapshot, and the deltas since.
+    pub async fn encode_full_part(&self, part: DirectoryPart) -> Result<Vec<Bytes>, JoinError> {
+        self.snapshots.encode(&self.state, part).await
     }
 }
 
@@ -131,7 +121,7 @@ impl DeltaPublisher {
             parts: BTreeMap::new(),
         };
         let published_index = watch::Sender::new(state.applied_index());
-        let latest = LatestState::new(first.sequence, state);
+        let latest = LatestState::new(first.sequence, state, PartSnapshots::default());
         let deltas = DeltaLog {
             retained: [Arc::new(first)].into(),
             latest,
@@ -284,12 +274,14 @@ impl DeltaPublisher {
                 deltas.retained.clear();
                 deltas.retained_bytes = 0;
                 deltas.last_dropped = number;
+                deltas.latest.snapshots = Arc::default();
                 (AffectedNodes::All, BTreeMap::new())
             });
             let size: usize = parts.values().map(Bytes::len).sum();
             due.size += size as u64;
             deltas.retained_bytes += size;
             due.affected = std::mem::take(&mut due.affected).union(&affected);
+            let snapshots = deltas.latest.snapshots.followed_by(&parts);
             let to_wake = (affected.clone(), !parts.is_empty());
             deltas.retained.push_back(Arc::new(TableDelta {
                 sequence: number,
@@ -298,7 +290,7 @@ impl DeltaPublisher {
                 parts,
             }));
             deltas.drop_oldest();
-            deltas.latest = LatestState::new(number, state.clone());
+            deltas.latest = LatestState::new(number, state.clone(), snapshots);
             to_wake
         };
         let mut hurried = std::mem::take(&mut due.urgent_nodes);
@@ -534,6 +526,40 @@ mod tests {
             () = publish => panic!("the view is there"),
             () = story => {}
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_large_snapshot_is_reused_with_the_deltas_since() {
+        let mut cluster = cluster(10);
+        cluster.create("large", 6_000);
+        (0..12).for_each(|_| cluster.run_control_loop());
+        let before = cluster.view.state();
+        let network = before.tasks().next().expect("a task").addresses[0].0;
+        let part = DirectoryPart::Network(network);
+        let tables = DeltaPublisher::new(before.clone());
+        let first = tables.latest().encode_full_part(part).await.expect("it is encoded");
+
+        cluster.create("small", 3);
+        cluster.run_control_loop();
+        let after = cluster.view.state();
+        let session_progress = SessionProgress::new([]);
+        tables.publish_delta(&before, &after, &session_progress, &mut PendingChanges::default()).await;
+        let reused = tables.latest().encode_full_part(part).await.expect("it is encoded");
+        assert_eq!((reused.len(), &reused[0]), (2, &first[0]));
+
+        tokio::time::advance(Duration::from_secs(60)).await;
+        tables.publish_delta(&after, &after, &session_progress, &mut PendingChanges::default()).await;
+        let fresh = tables.latest().encode_full_part(part).await.expect("it is encoded");
+        assert_eq!(fresh.len(), 1);
+        let directory = |parts| {
+            let update = rswarm_proto::v1::TableUpdate { parts, ..Default::default() };
+            let mut directory = endpoints::EndpointDirectory::default();
+            for delta in convert::decode_parts(&update).expect("valid parts") {
+                directory.apply_delta(delta).expect("it matches");
+            }
+            directory
+        };
+        assert!(directory(reused) == directory(fresh));
     }
 
     #[tokio::test(start_paused = true)]

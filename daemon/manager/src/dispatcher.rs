@@ -234,6 +234,7 @@ impl pb::dispatcher_server::Dispatcher for Dispatcher {
                 start_index,
                 accepts_deltas,
                 missed_delta: AtomicBool::new(false),
+                has_fenced_tasks: AtomicBool::new(false),
                 applied_generation: watch::channel(0).0,
                 manager,
                 leadership,
@@ -464,6 +465,7 @@ struct Session {
     accepts_deltas: bool,
     /// Set when the node could not apply a delta and needs a full resync of the endpoint directory.
     missed_delta: AtomicBool,
+    has_fenced_tasks: AtomicBool,
     /// The generation of the table that the node has applied.
     applied_generation: watch::Sender<u64>,
     manager: Arc<Manager>,

@@ -40,7 +40,7 @@ const FAST_PASS_MAX: Duration = Duration::from_millis(5);
 const RECONNECT_GRACE: Duration = Duration::from_secs(3);
 /// How fast nodes reconnect to a new leader: the number of nodes that the normal timeouts allow for, and the extra time
 /// allowed for each additional node.
-const RECONNECT_RATE: (usize, Duration) = (500, Duration::from_millis(2));
+const RECONNECT_RATE: (usize, Duration) = (500, Duration::from_millis(3));
 /// After this long without a leader, nodes also try unresponsive managers, so a new leader gives them extra time to
 /// reconnect. Longer than a normal election.
 const LEADERLESS_THRESHOLD: Duration = Duration::from_secs(2);
@@ -297,7 +297,7 @@ mod tests {
         let now = Timestamp(1_000_000);
         let after = |leaderless| HeartbeatMonitor::new(now, leaderless, 5).heartbeats();
         let large = HeartbeatMonitor::new(now, Some(Duration::ZERO), 3_000).heartbeats();
-        assert_eq!(large, Heartbeats::new(now.after(Duration::from_secs(5))), "a large cluster");
+        assert_eq!(large, Heartbeats::new(now.after(Duration::from_millis(7_500))), "a large cluster");
         assert_eq!(after(Some(Duration::from_millis(900))), Heartbeats::new(now), "an election");
         assert_eq!(
             after(Some(Duration::from_secs(8))),

@@ -17,6 +17,7 @@ pub mod leader_lease;
 pub mod load;
 pub mod log_identity;
 pub mod manager_list;
+mod part_snapshots;
 mod payloads;
 mod replication_lag;
 pub mod session_encoder;

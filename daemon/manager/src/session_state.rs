@@ -59,6 +59,12 @@ impl SessionState {
         self.assignment.is_some()
     }
 
+    /// Whether the node has a task that stops when its lease expires.
+    pub fn has_fenced_tasks(&self) -> bool {
+        let mut tasks = self.assignment.iter().flat_map(|assignment| assignment.tasks.values());
+        tasks.any(|task| !task.is_terminal && task.spec.is_fenced())
+    }
+
     /// Returns the assignment update for the node, if any, and whether the update stops a task. Only a session's first
     /// update can stop tasks; later stops are deferred, see [`Self::deferred_stops`].
     pub fn assignment_update(&mut self, state: &State, node: NodeId) -> (Option<Down>, bool) {
@@ -127,7 +133,7 @@ impl SessionState {
                 let deltas = deltas.iter().flatten();
                 parts.extend(deltas.filter_map(|table_version| table_version.parts.get(part).cloned()));
             } else {
-                parts.push(latest.encode_full_part(*part).await?);
+                parts.extend(latest.encode_full_part(*part).await?);
             }
         }
         let left = self.subscribed_parts.difference(&needed).filter_map(|part| match part {

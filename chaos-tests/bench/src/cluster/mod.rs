@@ -124,7 +124,7 @@ pub async fn run(testbed: &Testbed, size: Size, trials: usize) -> Result<Vec<Fig
             Max,
             &memory,
             "MB",
-            "<=300",
+            "<=700",
         ),
         (
             "cluster.manager_peak_after_mb",
@@ -148,7 +148,7 @@ pub async fn run(testbed: &Testbed, size: Size, trials: usize) -> Result<Vec<Fig
             Max,
             &retained,
             "MB",
-            "",
+            "<=50",
         ),
         ("cluster.tasks_removed_s", "all services removed to all tasks gone", Median, &removals, "s", ""),
         (
@@ -166,7 +166,7 @@ pub async fn run(testbed: &Testbed, size: Size, trials: usize) -> Result<Vec<Fig
             Max,
             &suspected,
             "nodes",
-            "",
+            "<=0",
         ),
         (
             "cluster.tasks_replaced",

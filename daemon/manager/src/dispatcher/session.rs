@@ -13,6 +13,7 @@ use futures_util::FutureExt as _;
 use futures_util::stream::FuturesUnordered;
 use rswarm_base::clock;
 use rswarm_control::model::{DiskCounter, Node, NodeStatus, Payload, Role};
+use rswarm_control::reconcile::liveness::FENCED_HEARTBEAT_INTERVAL_MAX;
 use rswarm_control::reconcile::root_ca;
 use rswarm_control::state::Report;
 use rswarm_control::time::WallTime;
@@ -219,6 +220,9 @@ impl Session {
             });
         let (message, has_stops) =
             if is_touched { session_state.assignment_update(state, self.node) } else { (None, false) };
+        if is_touched {
+            self.has_fenced_tasks.store(session_state.has_fenced_tasks(), Ordering::Relaxed);
+        }
         let table = if self.accepts_deltas {
             let update = session_state.update(&latest, deltas).await;
             let update = update.inspect_err(
@@ -405,7 +409,10 @@ impl Session {
                     if heartbeats.len() > UNCONFIRMED_HEARTBEATS_MAX {
                         heartbeats.pop_front();
                     }
-                    let interval = self.leadership.heartbeats.interval();
+                    let mut interval = self.leadership.heartbeats.interval();
+                    if self.has_fenced_tasks.load(Ordering::Relaxed) {
+                        interval = interval.min(FENCED_HEARTBEAT_INTERVAL_MAX);
+                    }
                     let reply = pb::HeartbeatReply {
                         sequence: heartbeat.sequence,
                         confirmed,
