@@ -531,8 +531,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_large_snapshot_is_reused_with_the_deltas_since() {
         let mut cluster = cluster(10);
-        cluster.create("large", 6_000);
-        (0..12).for_each(|_| cluster.run_control_loop());
+        cluster.create("large", 12_000);
+        (0..24).for_each(|_| cluster.run_control_loop());
         let before = cluster.view.state();
         let network = before.tasks().next().expect("a task").addresses[0].0;
         let part = DirectoryPart::Network(network);
@@ -545,7 +545,8 @@ mod tests {
         let session_progress = SessionProgress::new([]);
         tables.publish_delta(&before, &after, &session_progress, &mut PendingChanges::default()).await;
         let reused = tables.latest().encode_full_part(part).await.expect("it is encoded");
-        assert_eq!((reused.len(), &reused[0]), (2, &first[0]));
+        assert_eq!(reused.len(), 2);
+        assert!(reused[0] == first[0], "the snapshot was encoded again");
 
         tokio::time::advance(Duration::from_secs(60)).await;
         tables.publish_delta(&after, &after, &session_progress, &mut PendingChanges::default()).await;
