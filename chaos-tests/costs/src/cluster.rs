@@ -1,22 +1,26 @@
-//! A healthy cluster at rest, in memory: ten stacks, and ten tasks for each service.
+//! A healthy cluster at rest, in memory.
 
+use crate::stacks::{self, APPLICATION_SERVICES, REPLICAS};
 use anyhow::{Context, Result, bail, ensure};
 use rswarm_control::admission::{self, ClusterInit, JoinRequest, Request, RequestResult, SessionRequest};
 use rswarm_control::model::{
-    Availability, DeclaredSet, Description, Health, JoinTokens, Observed, Resources, Role, SecretString,
-    Settings, Task,
+    Availability, ContentKind, ContentSpec, DeclaredSet, Description, Desired, Health, JoinTokens, Observed,
+    RedactedBytes, Resources, Role, SecretString, Settings, Task, VolumeCopy,
 };
+use rswarm_control::reconcile::volumes;
 use rswarm_control::{Change, ControlLoop, Heartbeats, NodeId, Proposal, Report, State, Timestamp, level};
 use rswarm_formats::compose;
+use rswarm_formats::draft::ContentDraft;
 use rswarm_formats::files::set::{DeployMode, to_declared_set};
 use rswarm_formats::files::{Files, ReadResult};
 use std::time::Duration;
 
 pub const STACKS: usize = 10;
-pub const REPLICAS: usize = 10;
 const COMPOSE_FILE: &str = "compose.yaml";
 /// Longer than the monitor period of a rollout.
-const SETTLING_TIME: Duration = Duration::from_secs(60);
+const SETTLING_TIME: Duration = Duration::from_secs(10);
+const BACKUP_KEYS: &str =
+    "AWS_ACCESS_KEY_ID=id\nAWS_SECRET_ACCESS_KEY=key\nRESTIC_PASSWORD=a-long-password\n";
 
 #[derive(Clone)]
 pub struct Cluster {
@@ -27,51 +31,80 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// A cluster with this many services, which must be a multiple of [`STACKS`].
-    pub fn new(services: usize, workers: usize) -> Result<Self> {
+    /// A cluster with this many services in [`STACKS`] stacks.
+    pub fn with_large_stacks(services: usize, workers: usize) -> Result<Self> {
+        let mut cluster = Self::empty(services, workers)?;
+        for number in 0..STACKS {
+            let set = cluster.read_stack(number, stacks::plain(number, services / STACKS, "app:1"))?;
+            cluster.submit(&Request::ApplySet(set))?;
+        }
+        cluster.run_until_rest()?;
+        ensure!(cluster.state.tasks().count() == services * REPLICAS, "tasks were replaced");
+        Ok(cluster)
+    }
+
+    /// A cluster in which the objects of all kinds grow with the services. Each stack has had an update.
+    pub fn with_applications(services: usize, workers: usize) -> Result<Self> {
+        let mut cluster = Self::empty(services, workers)?;
+        let keys = cluster.upload(ContentDraft {
+            kind: ContentKind::Secret,
+            name: "backup-keys".into(),
+            labels: Default::default(),
+            template: false,
+            bytes: RedactedBytes(BACKUP_KEYS.as_bytes().into()),
+        })?;
+        cluster.submit(&Request::CreateContent(keys))?;
+        let applications = services / APPLICATION_SERVICES;
+        for settings in ["old", "new"] {
+            for number in 0..applications {
+                let set = cluster.read_stack(number, stacks::application(number, settings))?;
+                cluster.submit(&Request::ApplySet(set))?;
+            }
+            cluster.run_until_rest()?;
+        }
+        let running = cluster.state.tasks().filter(|task| task.observed == Observed::Running).count();
+        ensure!(running == services * REPLICAS + applications, "{running} tasks run");
+        Ok(cluster)
+    }
+
+    fn empty(services: usize, workers: usize) -> Result<Self> {
         let now = Timestamp(1_700_000_000_000);
         let mut cluster = Self { state: State::default(), heartbeats: Heartbeats::new(now), now, services };
         cluster.init()?;
         for number in 0..workers {
             cluster.join(number)?;
         }
-        for number in 0..STACKS {
-            cluster.submit(&Request::ApplySet(cluster.stack(number, "app:1")?))?;
-        }
-
-        cluster.settle()?;
-        let reports = cluster.state.tasks().map(|task| report(task, Observed::Running));
-        cluster.commit(reports.collect::<Result<_>>()?)?;
-        cluster.settle()?;
-        cluster.now = cluster.now.after(SETTLING_TIME);
-        cluster.settle()?;
-        ensure!(cluster.state.tasks().count() == services * REPLICAS, "tasks were replaced");
+        cluster.run_until_rest()?;
         Ok(cluster)
     }
 
-    /// The stack with this number, in which the first service has `image`.
-    pub fn stack(&self, number: usize, image: &str) -> Result<DeclaredSet> {
-        let name = format!("stack{number}");
-        let mut yaml = "services:\n".to_owned();
-        for index in 0..self.services / STACKS {
-            yaml += &service_yaml(index, if index == 0 { image } else { "app:1" });
-        }
-        yaml += &format!(
-            "networks:\n  default: {{ipam: {{config: [{{subnet: 172.{}.0.0/16}}]}}}}\n",
-            16 + number
-        );
-
+    /// Converts the Compose file of the stack with this number, and uploads its configs.
+    pub fn read_stack(&mut self, number: usize, yaml: String) -> Result<DeclaredSet> {
+        let name = stacks::name(number);
         let files = Files { contents: [(COMPOSE_FILE.into(), yaml.into_bytes())].into(), ..Files::default() };
         let options = compose::Options {
             files: vec![COMPOSE_FILE.into()],
             name: Some(name.clone()),
             ..Default::default()
         };
-        let ReadResult::Done(declared) = compose::read(&files, &options) else {
+        let ReadResult::Done(mut declared) = compose::read(&files, &options) else {
             bail!("the Compose file needs other files");
         };
         ensure!(declared.is_valid(), "the Compose file is invalid: {:?}", declared.diagnostics);
-        Ok(to_declared_set(&name, COMPOSE_FILE.into(), declared, DeployMode::default()))
+        let drafts = std::mem::take(&mut declared.contents);
+        let contents = drafts.into_iter().map(|draft| self.upload(draft)).collect::<Result<_>>()?;
+        Ok(DeclaredSet {
+            contents,
+            ..to_declared_set(&name, COMPOSE_FILE.into(), declared, DeployMode::default())
+        })
+    }
+
+    fn upload(&mut self, draft: ContentDraft) -> Result<ContentSpec> {
+        let ContentDraft { kind, name, labels, template, bytes } = draft;
+        let RequestResult::Payload(payload) = self.submit(&Request::AddPayload(bytes))? else {
+            bail!("no payload was added");
+        };
+        Ok(ContentSpec { kind, name, labels, template, payload })
     }
 
     pub fn submit(&mut self, request: &Request) -> Result<RequestResult> {
@@ -86,17 +119,53 @@ impl Cluster {
         Ok(())
     }
 
-    /// Runs reconcile passes until one has nothing to do.
-    fn settle(&mut self) -> Result<()> {
-        // Timeouts adapt to the gaps between heartbeats, so begin without any.
-        self.heartbeats = Heartbeats::new(self.now);
-        for node in self.state.nodes() {
-            self.heartbeats.record_heartbeat(node.id, self.now);
+    /// Lets the nodes do as they are told, and time pass, until nothing changes any more.
+    fn run_until_rest(&mut self) -> Result<()> {
+        let mut control_loop = ControlLoop::default();
+        loop {
+            let index = self.state.applied_index();
+            self.now = self.now.after(SETTLING_TIME);
+            // Timeouts adapt to the gaps between heartbeats, so begin without any.
+            self.heartbeats = Heartbeats::new(self.now);
+            for node in self.state.nodes() {
+                self.heartbeats.record_heartbeat(node.id, self.now);
+            }
+            self.settle_with(&mut control_loop)?;
+            let reports = self.due_reports()?;
+            if !reports.is_empty() {
+                self.commit(reports)?;
+            }
+            if self.state.applied_index() == index {
+                return Ok(());
+            }
         }
-        self.settle_with(&mut ControlLoop::default())
     }
 
-    /// Like [`Self::settle`], with a leader that goes on afterward.
+    fn due_reports(&self) -> Result<Vec<Change>> {
+        let mut reports = Vec::new();
+        for task in self.state.tasks().filter(|task| task.is_live() && task.node.is_some()) {
+            let observed = match task.desired {
+                Desired::Ready => Observed::Ready,
+                Desired::Running => Observed::Running,
+                _ => Observed::Shutdown,
+            };
+            if observed != task.observed {
+                reports.push(report(task, observed)?);
+            }
+        }
+        for node in self.state.nodes() {
+            let stored = self.state.cluster_volumes().filter(|volume| volume.home == Some(node.id));
+            let copies = stored.map(|volume| VolumeCopy {
+                name: volume.name.clone(),
+                generation: volume.generation,
+                ..VolumeCopy::default()
+            });
+            reports.extend(volumes::record_reported_copies(&self.state, node.id, copies.collect()));
+        }
+        Ok(reports)
+    }
+
+    /// Runs reconcile passes until one has nothing to do.
     pub fn settle_with(&mut self, control_loop: &mut ControlLoop) -> Result<()> {
         loop {
             let plan = control_loop.reconcile(&self.state, &self.heartbeats, self.now);
@@ -168,20 +237,6 @@ pub fn report(task: &Task, observed: Observed) -> Result<Change> {
         exposed_port: Default::default(),
         reason: None,
     }))
-}
-
-/// Names have a fixed width, so that an object is as large in one cluster as in the other.
-fn service_yaml(index: usize, image: &str) -> String {
-    format!(
-        "  web{index:04}:
-    image: {image}
-    environment: {{MODE: production, WORKERS: '4'}}
-    labels: {{team: shop}}
-    deploy:
-      replicas: {REPLICAS}
-      resources: {{reservations: {{cpus: '0.01', memory: 16M}}}}
-"
-    )
 }
 
 fn description() -> Description {

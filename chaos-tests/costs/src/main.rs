@@ -9,6 +9,7 @@ mod cluster;
 mod meter;
 mod operations;
 mod ratchet;
+mod stacks;
 mod table;
 
 use anyhow::{Context, Result};

@@ -1,20 +1,28 @@
-//! What a manager does about one change, which has to cost the same among any number of other services and tasks.
+//! What a manager does about one change, which has to cost the same among any number of other objects.
 
-use crate::cluster::{Cluster, REPLICAS, STACKS, report};
+use crate::cluster::{Cluster, STACKS, report};
 use crate::meter::Meter;
+use crate::stacks::REPLICAS;
 use anyhow::{Context, Result, ensure};
 use rswarm_control::admission::{self, Request};
-use rswarm_control::model::{Mode, Observed, Service};
+use rswarm_control::dispatch::affected_nodes::{self, AffectedNodes};
+use rswarm_control::dispatch::endpoints;
+use rswarm_control::model::{Mode, Observed, Service, ServiceSpec, Task};
 use rswarm_control::rules::access::Caller;
 use rswarm_control::{Change, ControlLoop, Plan, Proposal};
 use rswarm_proto::store;
+use std::hint::black_box;
 use std::sync::Arc;
 
 /// The names of this module's operations.
-pub const OPERATIONS: [&str; 7] = [
+pub const OPERATIONS: [&str; 11] = [
+    "admit-data-update",
     "admit-update",
     "apply-entry",
+    "dispatch-report",
+    "dispatch-update",
     "place-task",
+    "reconcile-data-report",
     "reconcile-idle",
     "reconcile-report",
     "reconcile-unschedulable",
@@ -23,16 +31,24 @@ pub const OPERATIONS: [&str; 7] = [
 
 /// Takes one sample of each operation.
 pub fn sample(cluster: &Cluster, meter: &mut Meter) -> Result<()> {
-    admit_update(cluster, meter).context("admit-update")?;
+    admit_update(cluster, first_service(cluster)?, "admit-update", meter).context("admit-update")?;
+    admit_update(cluster, first_database(cluster)?, "admit-data-update", meter)
+        .context("admit-data-update")?;
+    dispatch(cluster, meter).context("dispatch")?;
     apply_entry(cluster, meter).context("apply-entry")?;
     reconcile(cluster, meter).context("reconcile")
 }
 
 /// Admits and audits a new image for one service.
-fn admit_update(cluster: &Cluster, meter: &mut Meter) -> Result<()> {
-    let request = image_update(first_service(cluster)?);
+fn admit_update(
+    cluster: &Cluster,
+    service: &Service,
+    operation: &'static str,
+    meter: &mut Meter,
+) -> Result<()> {
+    let request = image_update(service);
     let caller = Caller::root();
-    let changes = meter.sample("admit-update", || -> Result<_> {
+    let changes = meter.sample(operation, || -> Result<_> {
         let (mut changes, _) = admission::admit_as(&cluster.state, &caller, None, &request, cluster.now)?;
         changes.extend(admission::record_write(&cluster.state, &caller, &request, &changes));
         Ok(changes)
@@ -43,7 +59,7 @@ fn admit_update(cluster: &Cluster, meter: &mut Meter) -> Result<()> {
 
 /// Decodes and applies one task's report, while readers hold the earlier state.
 fn apply_entry(cluster: &Cluster, meter: &mut Meter) -> Result<()> {
-    let task = cluster.state.tasks().next().context("there is no task")?;
+    let task = running_task(cluster, first_service(cluster)?)?;
     let changes = vec![report(task, Observed::Failed)?];
     let entry = store::encode_proposal(&Proposal { changes, proposed_at: cluster.now });
     let mut state = cluster.state.clone();
@@ -54,9 +70,32 @@ fn apply_entry(cluster: &Cluster, meter: &mut Meter) -> Result<()> {
     Ok(())
 }
 
+/// Finds out what the nodes have to be told about a task's failure, and about an update.
+fn dispatch(cluster: &Cluster, meter: &mut Meter) -> Result<()> {
+    let service = first_service(cluster)?;
+    let mut failed = cluster.clone();
+    failed.commit(vec![report(running_task(cluster, service)?, Observed::Failed)?])?;
+    let mut updated = cluster.clone();
+    updated.submit(&image_update(service))?;
+    updated.settle_with(&mut ControlLoop::default())?;
+
+    for (operation, changed) in [("dispatch-report", failed), ("dispatch-update", updated)] {
+        let before = &cluster.state;
+        let after = &changed.state;
+        let (deltas, affected) = meter.sample(operation, || {
+            black_box(endpoints::removes_backends(before, after));
+            black_box(endpoints::is_published(after));
+            black_box(affected_nodes::fully_scheduled_nodes(before, after));
+            (endpoints::deltas_between(before, after), affected_nodes::affected_between(before, after))
+        });
+        ensure!(!deltas.is_empty() && affected != AffectedNodes::All, "{operation} affects {affected:?}");
+    }
+    Ok(())
+}
+
 /// The passes of a leader that has placed tasks before: with nothing to do, and after one change each.
 fn reconcile(cluster: &Cluster, meter: &mut Meter) -> Result<()> {
-    let other = cluster.state.service_by_name("stack1_web0000").context("the second stack is missing")?;
+    let other = cluster.state.service_by_name("stack001_web0000").context("the second stack is missing")?;
     let mut pass_after = |operation: &'static str,
                           change: &dyn Fn(&mut Cluster) -> Result<()>|
      -> Result<Plan> {
@@ -77,11 +116,15 @@ fn reconcile(cluster: &Cluster, meter: &mut Meter) -> Result<()> {
         pass_after("reconcile-update", &|cluster| cluster.submit(&image_update(service)).map(drop))?;
     ensure!(!updated.changes.is_empty(), "the update does not begin");
 
-    let task = cluster.state.tasks_of(service.id).next().context("there is no task")?;
-    let replaced =
-        pass_after("reconcile-report", &|cluster| cluster.commit(vec![report(task, Observed::Failed)?]))?;
-    let is_replaced = replaced.changes.iter().any(|change| matches!(change, Change::CreateTask(_)));
-    ensure!(is_replaced, "the failed task is not replaced");
+    for (operation, service) in
+        [("reconcile-report", service), ("reconcile-data-report", first_database(cluster)?)]
+    {
+        let task = running_task(cluster, service)?;
+        let replaced =
+            pass_after(operation, &|cluster| cluster.commit(vec![report(task, Observed::Failed)?]))?;
+        let is_replaced = replaced.changes.iter().any(|change| matches!(change, Change::CreateTask(_)));
+        ensure!(is_replaced, "the failed task of {} is not replaced", service.spec.name);
+    }
 
     let scaled = pass_after("place-task", &|cluster| cluster.submit(&add_replica(service)).map(drop))?;
     check_one_placement(&scaled)
@@ -90,7 +133,9 @@ fn reconcile(cluster: &Cluster, meter: &mut Meter) -> Result<()> {
 /// The pass that replaces a failed task, while a tenth as many tasks as there are running fit on no node.
 pub fn sample_among_unschedulable(cluster: &Cluster, samples: usize, meter: &mut Meter) -> Result<()> {
     let mut cluster = cluster.clone();
-    let mut spec = first_service(&cluster)?.spec.clone();
+    let plain = cluster.state.service_by_name("stack000_web0001").context("the second service is missing")?;
+    let mut spec = ServiceSpec { endpoint: Default::default(), ..plain.spec.clone() };
+    Arc::make_mut(&mut spec.task).networks.clear();
     Arc::make_mut(&mut spec.task).placement.constraints = vec!["node.labels.disk==ssd".parse()?];
     for number in 0..cluster.services / STACKS {
         spec.name = format!("waiting{number:04}");
@@ -101,7 +146,8 @@ pub fn sample_among_unschedulable(cluster: &Cluster, samples: usize, meter: &mut
     let waiting = cluster.state.tasks().filter(|task| task.observed == Observed::Pending).count();
     ensure!(waiting == cluster.services / STACKS * REPLICAS, "{waiting} tasks wait for a node");
 
-    let tasks: Vec<_> = cluster.state.tasks_of(first_service(&cluster)?.id).cloned().collect();
+    let tasks = cluster.state.tasks_of(first_service(&cluster)?.id);
+    let tasks: Vec<_> = tasks.filter(|task| task.is_live()).cloned().collect();
     for task in tasks.iter().take(samples) {
         cluster.commit(vec![report(task, Observed::Failed)?])?;
         let plan = meter.sample("reconcile-unschedulable", || {
@@ -127,8 +173,19 @@ pub(super) fn add_replica(service: &Service) -> Request {
 }
 
 pub(super) fn first_service(cluster: &Cluster) -> Result<&Service> {
-    let service = cluster.state.service_by_name("stack0_web0000").context("the first service is missing")?;
+    let service =
+        cluster.state.service_by_name("stack000_web0000").context("the first service is missing")?;
     Ok(service)
+}
+
+fn first_database(cluster: &Cluster) -> Result<&Service> {
+    let service = cluster.state.service_by_name("stack000_db").context("the first database is missing")?;
+    Ok(service)
+}
+
+fn running_task<'a>(cluster: &'a Cluster, service: &Service) -> Result<&'a Task> {
+    let task = cluster.state.tasks_of(service.id).find(|task| task.is_live()).context("no task runs")?;
+    Ok(task)
 }
 
 fn image_update(service: &Service) -> Request {

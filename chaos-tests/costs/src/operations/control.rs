@@ -1,8 +1,9 @@
 //! The decisions of a manager that concern a whole stack, or the whole cluster.
 
 use super::changes::{add_replica, check_one_placement, first_service};
-use crate::cluster::{Cluster, REPLICAS};
+use crate::cluster::{Cluster, STACKS};
 use crate::meter::Meter;
+use crate::stacks::{self, REPLICAS};
 use anyhow::{Context, Result, ensure};
 use rswarm_control::ControlLoop;
 use rswarm_control::admission::Request;
@@ -29,7 +30,8 @@ fn place_first_task(cluster: &Cluster, meter: &mut Meter) -> Result<()> {
 
 /// The dry run of a stack, which has a tenth of the services, with a new image for one of them.
 fn plan_stack(cluster: &Cluster, meter: &mut Meter) -> Result<()> {
-    let request = Request::ApplySet(cluster.stack(0, "app:2")?);
+    let yaml = stacks::plain(0, cluster.services / STACKS, "app:2");
+    let request = Request::ApplySet(cluster.clone().read_stack(0, yaml)?);
     let (outcome, _) =
         meter.sample("plan-stack", || dry_run::simulate(&cluster.state, &request, cluster.now))?;
     ensure!(outcome.converges && outcome.placements.len() == REPLICAS, "the plan is not that of one service");

@@ -1,8 +1,9 @@
 //! The lists of all services and of all tasks, in each API.
 
 use super::SAMPLES;
-use crate::cluster::{Cluster, REPLICAS};
+use crate::cluster::Cluster;
 use crate::meter::Meter;
+use crate::stacks::REPLICAS;
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Request, Response};

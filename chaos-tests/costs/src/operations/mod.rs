@@ -14,23 +14,22 @@ use anyhow::{Context, Result};
 /// How often each operation runs.
 const SAMPLES: usize = 4;
 const SERVICES_PER_WORKER: usize = 10;
-/// The workers at both sizes, for the operations whose cost must not depend on the other services and tasks.
+/// The workers at both sizes, for the operations whose cost must not depend on the other objects.
 const FIXED_WORKERS: usize = 100;
 
 /// Samples all operations in a cluster with this many services.
 pub fn run_all(services: usize, meter: &mut Meter) -> Result<()> {
-    let create = |workers| Cluster::new(services, workers).context("cannot create the cluster");
-    let workers = services / SERVICES_PER_WORKER;
-    let cluster = create(workers)?;
-    let with_fixed_workers = if workers == FIXED_WORKERS { cluster.clone() } else { create(FIXED_WORKERS)? };
+    let cluster = Cluster::with_large_stacks(services, services / SERVICES_PER_WORKER)
+        .context("cannot create the cluster of large stacks")?;
+    let applications = Cluster::with_applications(services, FIXED_WORKERS)
+        .context("cannot create the cluster of applications")?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     for _ in 0..SAMPLES {
-        changes::sample(&with_fixed_workers, meter)?;
+        changes::sample(&applications, meter)?;
         control::sample(&cluster, meter)?;
         lists::sample_grpc(&cluster, meter)?;
     }
-    changes::sample_among_unschedulable(&with_fixed_workers, SAMPLES, meter)
-        .context("reconcile-unschedulable")?;
+    changes::sample_among_unschedulable(&applications, SAMPLES, meter).context("reconcile-unschedulable")?;
     lists::sample_http(&cluster, &runtime, meter)?;
     gateway::sample(services, &runtime, meter)
 }
