@@ -16,6 +16,7 @@ use rswarm_formats::files::{Files, ReadResult};
 use std::time::Duration;
 
 pub const STACKS: usize = 10;
+pub const WORKER_MEMORY_BYTES: u64 = 64 << 30;
 const COMPOSE_FILE: &str = "compose.yaml";
 /// Longer than the monitor period of a rollout.
 const SETTLING_TIME: Duration = Duration::from_secs(10);
@@ -67,7 +68,8 @@ impl Cluster {
         Ok(cluster)
     }
 
-    fn empty(services: usize, workers: usize) -> Result<Self> {
+    /// A cluster that is to get this many services.
+    pub fn empty(services: usize, workers: usize) -> Result<Self> {
         let now = Timestamp(1_700_000_000_000);
         let mut cluster = Self { state: State::default(), heartbeats: Heartbeats::new(now), now, services };
         cluster.init()?;
@@ -120,7 +122,7 @@ impl Cluster {
     }
 
     /// Lets the nodes do as they are told, and time pass, until nothing changes any more.
-    fn run_until_rest(&mut self) -> Result<()> {
+    pub fn run_until_rest(&mut self) -> Result<()> {
         let mut control_loop = ControlLoop::default();
         loop {
             let index = self.state.applied_index();
@@ -241,7 +243,7 @@ pub fn report(task: &Task, observed: Observed) -> Result<Change> {
 
 fn description() -> Description {
     Description {
-        capacity: Resources { nano_cpus: 16_000_000_000, memory_bytes: 64 << 30 },
+        capacity: Resources { nano_cpus: 16_000_000_000, memory_bytes: WORKER_MEMORY_BYTES },
         os: "linux".into(),
         arch: "x86_64".into(),
         level: level::LATEST,

@@ -1,6 +1,7 @@
 //! The operations. Each checks its result, so that one which fails early cannot pass as cheap.
 
 mod changes;
+mod contested;
 mod control;
 mod gateway;
 mod lists;
@@ -30,6 +31,7 @@ pub fn run_all(services: usize, meter: &mut Meter) -> Result<()> {
         lists::sample_grpc(&cluster, meter)?;
     }
     changes::sample_among_unschedulable(&applications, SAMPLES, meter).context("reconcile-unschedulable")?;
+    contested::sample(services / SERVICES_PER_WORKER, SAMPLES, meter).context("reconcile-contested")?;
     lists::sample_http(&cluster, &runtime, meter)?;
     gateway::sample(services, &runtime, meter)
 }

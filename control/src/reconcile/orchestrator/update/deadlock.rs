@@ -1,6 +1,7 @@
 //! Makes room for new tasks whose predecessors still run.
 
 use super::{is_blocked_by_disruption_budget, needs_replacement};
+use crate::ids::ServiceId;
 use crate::model::{Availability, Observed, Task, UpdateOrder};
 use crate::reconcile::orchestrator::data;
 use crate::reconcile::plan::PlanBuilder;
@@ -8,8 +9,11 @@ use crate::reconcile::scheduler::{self, NodeSet};
 use crate::rules::replacement::staying_predecessor;
 use crate::rules::volume_use;
 use crate::state::{Change, State};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+
+/// How many ever smaller sets of replacements are tried together, before each gets its own trial.
+const JOINT_TRIALS_MAX: usize = 4;
 
 /// Stops old tasks that hold what their successors need, such as a host port or the last free memory.
 pub(crate) fn resolve_deadlocks(builder: &mut PlanBuilder) {
@@ -54,8 +58,11 @@ fn unblock_start_first_updates(builder: &mut PlanBuilder, rejected: &[Arc<Task>]
     stuck.retain(|Replacement { old, new }| {
         scheduler::may_make_room(&mut node_set, builder.state(), old, new)
     });
-    if stuck.len() > 1 && stop_all_if_all_fit(builder, &stuck) {
-        return;
+    if stuck.len() > 1 {
+        if stop_several(builder, &stuck) {
+            return;
+        }
+        stuck = without_hopeless(builder, stuck);
     }
 
     let changes_before = builder.len();
@@ -67,15 +74,14 @@ fn unblock_start_first_updates(builder: &mut PlanBuilder, rejected: &[Arc<Task>]
         let mut trial = PlanBuilder::new(builder.state(), builder.now);
         end_task(&mut trial, &old);
         let trial = schedule_trial(builder, trial);
-        let is_placed = |task: &Arc<Task>| trial.task(task.id).is_some_and(|task| task.node.is_some());
-        if is_placed(new) {
+        if is_placed(&trial, new) {
             builder.stop_or_remove_task(&old);
         } else if stop_for_other_slot.is_none() {
             // The freed capacity could instead go to another slot of this service, which has been waiting longer
             // because its node is offline.
             let mut waiting =
                 builder.state().pending_tasks_of(old.service).filter(|task| !task.note.is_empty());
-            stop_for_other_slot = waiting.any(is_placed).then_some(old);
+            stop_for_other_slot = waiting.any(|task| is_placed(&trial, task)).then_some(old);
         }
     }
     // Stop at most one task at a time to make room for another slot, since the freed capacity changes which tasks can be
@@ -85,22 +91,67 @@ fn unblock_start_first_updates(builder: &mut PlanBuilder, rejected: &[Arc<Task>]
     }
 }
 
-/// Decides all replacements with one trial, which succeeds unless other tasks compete for the freed capacity.
-fn stop_all_if_all_fit(builder: &mut PlanBuilder, stuck: &[Replacement<'_>]) -> bool {
-    let mut trial = PlanBuilder::new(builder.state(), builder.now);
-    let mut tried = Vec::new();
-    for replacement in stuck {
-        if !is_blocked_by_disruption_budget(trial.state(), &replacement.old) {
-            end_task(&mut trial, &replacement.old);
-            tried.push(replacement);
+/// Stops the old tasks of as many replacements as fit together, and returns whether it has. One trial decides them all,
+/// unless other tasks compete for the freed capacity.
+fn stop_several(builder: &mut PlanBuilder, stuck: &[Replacement<'_>]) -> bool {
+    let mut candidates = Vec::from_iter(stuck);
+    for _ in 0..JOINT_TRIALS_MAX {
+        let mut trial = PlanBuilder::new(builder.state(), builder.now);
+        candidates.retain(|replacement| {
+            let may_stop = !is_blocked_by_disruption_budget(trial.state(), &replacement.old);
+            if may_stop {
+                end_task(&mut trial, &replacement.old);
+            }
+            may_stop
+        });
+        if candidates.is_empty() {
+            return false;
+        }
+        let trial = schedule_trial(builder, trial);
+
+        let tried = candidates.len();
+        candidates.retain(|replacement| is_placed(&trial, replacement.new));
+        if candidates.len() == tried {
+            candidates.iter().for_each(|replacement| builder.stop_or_remove_task(&replacement.old));
+            return true;
         }
     }
-    let trial = schedule_trial(builder, trial);
-    let all_fit = tried.iter().all(|tried| trial.task(tried.new.id).is_some_and(|task| task.node.is_some()));
-    if all_fit {
-        tried.iter().for_each(|tried| builder.stop_or_remove_task(&tried.old));
+    false
+}
+
+/// Drops the replacements of services that gain nothing from stopping an old task, because other services take the
+/// capacity. Each trial ends one task on every node: ending several could make room for a larger competitor.
+fn without_hopeless<'a>(builder: &mut PlanBuilder, stuck: Vec<Replacement<'a>>) -> Vec<Replacement<'a>> {
+    let mut hopeful = Vec::new();
+    for group in with_distinct_nodes(stuck) {
+        let mut trial = PlanBuilder::new(builder.state(), builder.now);
+        group.iter().for_each(|replacement| end_task(&mut trial, &replacement.old));
+        let trial = schedule_trial(builder, trial);
+
+        let placed = builder.state().pending_tasks().filter(|task| is_placed(&trial, task));
+        let gaining: BTreeSet<ServiceId> = placed.map(|task| task.service).collect();
+        hopeful.extend(group.into_iter().filter(|replacement| gaining.contains(&replacement.new.service)));
     }
-    all_fit
+    hopeful
+}
+
+/// Divides replacements into as few groups as possible, in each of which the old tasks are on different nodes.
+fn with_distinct_nodes(stuck: Vec<Replacement<'_>>) -> Vec<Vec<Replacement<'_>>> {
+    let mut groups: Vec<Vec<Replacement<'_>>> = Vec::new();
+    let mut counts = BTreeMap::new();
+    for replacement in stuck {
+        let on_node = counts.entry(replacement.old.node).or_insert(0);
+        if *on_node == groups.len() {
+            groups.push(Vec::new());
+        }
+        groups[*on_node].push(replacement);
+        *on_node += 1;
+    }
+    groups
+}
+
+fn is_placed(trial: &State, task: &Task) -> bool {
+    trial.task(task.id).is_some_and(|task| task.node.is_some())
 }
 
 /// A start-first replacement whose new task has no node.
