@@ -4,7 +4,7 @@
 use crate::dispatch::assignment::pods::version_following_tags;
 use crate::dispatch::assignment::{RouteFiles, gateway_settings, has_strict_env};
 use crate::ids::{NodeId, ServiceId};
-use crate::model::{ContentKind, Health, Mode, Node, Observed, Role, Task};
+use crate::model::{Content, ContentKind, Health, HttpReference, Mode, Node, Observed, Role, Task};
 use crate::rules::http::{has_gateway, ui, webhooks};
 use crate::state::{Owner, State};
 use crate::util::diff::before_and_after;
@@ -108,28 +108,22 @@ pub fn affected_between(before: &State, after: &State) -> AffectedNodes {
         return AffectedNodes::All;
     }
     let moves =
-        after.cluster_volumes().filter_map(|volume| Some([volume.home?, volume.transfer.as_ref()?.target]));
+        after.moving_volumes().filter_map(|volume| Some([volume.home?, volume.transfer.as_ref()?.target]));
     if !before.shares_nodes_with(after) || !before.service_map().ptr_eq(after.service_map()) {
         nodes.extend(moves.flatten());
     }
-    // Registry credentials and gateway certificates can affect any node.
-    let shared_content_versions = |state: &State| {
-        let certificates =
-            state.contents_by_kind(ContentKind::Secret).filter(|content| content.is_certificate());
-        let shared_contents = state.contents_by_kind(ContentKind::Credential).chain(certificates);
-        shared_contents.map(|content| (content.id, content.meta.version)).collect::<Vec<_>>()
-    };
-    if !before.shares_contents_with(after)
-        && shared_content_versions(before) != shared_content_versions(after)
-    {
-        return AffectedNodes::All;
+    for change in before.content_map().diff(after.content_map()) {
+        let (old, new) = before_and_after(change);
+        if shared_version(before, old) != shared_version(after, new) {
+            return AffectedNodes::All;
+        }
     }
     if gateway_settings(before) != gateway_settings(after)
         || webhooks::have_changed(before, after)
         || ui::host(before) != ui::host(after)
         || has_strict_env(before) != has_strict_env(after)
-        || (!before.shares_contents_with(after) || !before.http_references().eq(after.http_references()))
-            && RouteFiles::from_state(before) != RouteFiles::from_state(after)
+        || (!before.has_same_http_references(after)
+            && RouteFiles::from_state(before) != RouteFiles::from_state(after))
     {
         return AffectedNodes::All;
     }
@@ -151,6 +145,15 @@ pub fn affected_between(before: &State, after: &State) -> AffectedNodes {
         | DiffItem::Update { new: ((node, _), _), .. } => *node,
     }));
     AffectedNodes::These(nodes)
+}
+
+/// The version of a registry credential, a certificate or a route's file, which any node may need.
+fn shared_version(state: &State, content: Option<&Arc<Content>>) -> Option<u64> {
+    let content = content?;
+    let is_shared = content.kind == ContentKind::Credential
+        || content.is_certificate()
+        || state.has_http_reference(&HttpReference::File(content.kind, content.name.clone()));
+    is_shared.then_some(content.meta.version)
 }
 
 /// Nodes are notified immediately only if a service has at most this many newly scheduled tasks.

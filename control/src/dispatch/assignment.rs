@@ -62,8 +62,9 @@ pub struct RouteFiles {
 impl RouteFiles {
     /// Collects the files of all routes.
     pub(crate) fn from_state(state: &State) -> Self {
-        let certificates = state.contents_by_kind(ContentKind::Secret).filter(|it| it.is_certificate());
-        let user_certificates = certificates.filter(|it| !it.labels.contains_key(crate::model::ACME_LABEL));
+        let user_certificates = state
+            .certificate_secrets()
+            .filter(|secret| !secret.labels.contains_key(crate::model::ACME_LABEL));
         let mut files = Self {
             own_certificates: user_certificates.map(|it| it.current_version().1.payload).collect(),
             ui_host: crate::rules::http::ui::host(state).unwrap_or_default().into(),
@@ -408,8 +409,7 @@ fn gateway_certificates(state: &State, node: NodeId) -> BTreeSet<PayloadId> {
     if !state.node(node).is_some_and(|node| has_gateway(node)) {
         return BTreeSet::new();
     }
-    let secrets = state.contents_by_kind(ContentKind::Secret).filter(|content| content.is_certificate());
-    secrets.map(|content| content.current_version().1.payload).collect()
+    state.certificate_secrets().map(|secret| secret.current_version().1.payload).collect()
 }
 
 /// The credentials for registries, by their namespace and the registry's host.

@@ -57,6 +57,11 @@ impl State {
         from.take_while(move |((of, _), _)| *of == kind).filter_map(|(_, id)| self.contents.get(id))
     }
 
+    /// The secrets that gateways serve as TLS certificates, by ID.
+    pub(crate) fn certificate_secrets(&self) -> impl Iterator<Item = &Arc<Content>> {
+        self.certificate_secrets.iter().map(|id| &self.contents[id])
+    }
+
     /// Looks up a payload by ID.
     pub fn payload(&self, id: PayloadId) -> Option<&Arc<Payload>> {
         self.payloads.get(&id)
@@ -86,12 +91,6 @@ impl State {
         let mut services = self.services().filter(|service| !service.is_finished_run());
         let user = services.find(|service| service.desired_spec().uses_content(id) || is_routed(service));
         user.map(|service| ("service", service.spec.name.as_str()))
-    }
-
-    /// Whether the two states are known to have the same secrets, configs and credentials. It only compares pointers,
-    /// so false negatives are possible.
-    pub(crate) fn shares_contents_with(&self, other: &Self) -> bool {
-        self.contents.ptr_eq(&other.contents)
     }
 
     /// Whether the two states are known to have the same secrets, configs, credentials, payloads and certificates.

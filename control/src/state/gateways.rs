@@ -4,6 +4,7 @@ use super::{Owner, State};
 use crate::ids::{NetworkId, NodeId, ServiceId};
 use crate::model::{HttpReference, Service};
 use imbl::OrdMap;
+use imbl::ordmap::DiffItem;
 use rswarm_routes::Rule;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -12,6 +13,12 @@ impl State {
     /// All objects, such as secrets and configs, that services' HTTP routes refer to.
     pub fn http_references(&self) -> impl Iterator<Item = &HttpReference> {
         self.http_references.keys()
+    }
+
+    /// Whether the routes of both states refer to the same objects.
+    pub(crate) fn has_same_http_references(&self, other: &Self) -> bool {
+        let mut changes = self.http_references.diff(&other.http_references);
+        changes.all(|change| matches!(change, DiffItem::Update { .. }))
     }
 
     /// Whether any service's routes contain this reference.

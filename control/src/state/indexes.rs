@@ -12,6 +12,16 @@ impl State {
 
     pub(super) fn put_content(&mut self, content: Arc<Content>) {
         self.content_names.insert((content.kind, content.name.clone()), content.id);
+        self.store_content(content);
+    }
+
+    /// Replaces a secret, config or credential whose name is indexed.
+    pub(super) fn store_content(&mut self, content: Arc<Content>) {
+        if content.is_certificate() {
+            self.certificate_secrets.insert(content.id);
+        } else {
+            self.certificate_secrets.remove(&content.id);
+        }
         self.contents.insert(content.id, content);
     }
 

@@ -88,6 +88,7 @@ macro_rules! define {
             service_features: OrdSet<(ServiceFeature, ServiceId)>,
             network_names: OrdMap<String, NetworkId>,
             content_names: OrdMap<(ContentKind, String), ContentId>,
+            certificate_secrets: OrdSet<ContentId>,
             addresses: OrdMap<(NetworkId, Ipv4Addr), Owner>,
             /// For each object that HTTP routes refer to, the number of services with such a route.
             http_references: OrdMap<crate::model::HttpReference, u32>,
@@ -99,6 +100,9 @@ macro_rules! define {
             volume_users: OrdMap<String, OrdSet<VolumeUser>>,
             /// The name of each volume that a node has reported, with that node.
             copy_holders: OrdSet<(String, NodeId)>,
+            /// Each volume's home node, and the target of its move.
+            volumes_by_node: OrdSet<(NodeId, String)>,
+            moving_volumes: OrdSet<String>,
         }
 
         impl State {$(

@@ -2,7 +2,8 @@
 
 use super::{State, VolumeUser};
 use crate::ids::ServiceId;
-use crate::model::{Declaration, Mount, PortMode, Service};
+use crate::model::{Declaration, Mount, PoolRole, PortMode, Service};
+use rswarm_routes::labels::has_any_traefik_label;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -27,16 +28,20 @@ pub(crate) enum ServiceFeature {
     Ordering,
     /// An update waits for its dependencies.
     PendingSpec,
+    /// It has published ports or native HTTP routes, or is the backend of a pool.
+    Reachable,
     /// Its tasks are being moved.
     Rebalance,
     /// It has a priority or a disruption budget.
     Scheduling,
     /// Its spec or its pending spec has static addresses.
     StaticAddresses,
+    /// It or its first container has labels for Traefik.
+    TraefikLabels,
 }
 
 impl ServiceFeature {
-    const ALL: [Self; 12] = [
+    const ALL: [Self; 14] = [
         Self::Abandoned,
         Self::Affinities,
         Self::Data,
@@ -46,9 +51,11 @@ impl ServiceFeature {
         Self::HostPorts,
         Self::Ordering,
         Self::PendingSpec,
+        Self::Reachable,
         Self::Rebalance,
         Self::Scheduling,
         Self::StaticAddresses,
+        Self::TraefikLabels,
     ];
 
     pub(crate) fn is_of(self, service: &Service) -> bool {
@@ -66,9 +73,18 @@ impl ServiceFeature {
             Self::HostPorts => service.endpoint.ports.iter().any(|port| port.mode == PortMode::Host),
             Self::Ordering => service.ordering().is_some(),
             Self::PendingSpec => service.pending.is_some(),
+            Self::Reachable => {
+                !service.endpoint.ports.is_empty()
+                    || !spec.endpoint.http.is_empty()
+                    || spec.endpoint.with_pool_role(PoolRole::Backend).next().is_some()
+            }
             Self::Rebalance => service.rebalance.is_some(),
             Self::Scheduling => spec.scheduling.is_some(),
             Self::StaticAddresses => specs.iter().any(|spec| !spec.task.addresses.is_empty()),
+            Self::TraefikLabels => {
+                let on_container = spec.task.containers.first().map(|container| &container.labels);
+                on_container.into_iter().chain([&spec.labels]).any(has_any_traefik_label)
+            }
         }
     }
 }

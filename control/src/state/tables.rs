@@ -28,7 +28,7 @@ macro_rules! each_table {
             /// The retained releases of stacks (apply sets), by owner and release number.
             releases: (String, u64) => Release [record Release] [put put_release] [restore Keep],
             /// The volumes that have a record in the cluster, by name.
-            cluster_volumes: String => Volume [record ClusterVolume] [key name]
+            cluster_volumes: String => Volume [record ClusterVolume] [put put_volume]
                 [restore Hold(Deletions)],
             /// The copies of volumes that each node has reported.
             volume_reports: NodeId => VolumeReport [record VolumeReport] [put put_volume_report]

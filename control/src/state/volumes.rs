@@ -37,6 +37,34 @@ impl State {
         from.take_while(move |volume| volume.name.starts_with(prefix))
     }
 
+    /// The volumes whose home is this node, or that are moving to it, sorted by name.
+    pub(crate) fn volumes_at(&self, node: NodeId) -> impl Iterator<Item = &Arc<Volume>> {
+        let from = self.volumes_by_node.range((node, String::new())..);
+        from.take_while(move |(holder, _)| *holder == node).map(|(_, name)| &self.cluster_volumes[name])
+    }
+
+    /// The volumes that are moving, sorted by name.
+    pub(crate) fn moving_volumes(&self) -> impl Iterator<Item = &Arc<Volume>> {
+        self.moving_volumes.iter().map(|name| &self.cluster_volumes[name])
+    }
+
+    pub(super) fn put_volume(&mut self, volume: Arc<Volume>) {
+        self.delete_volume(&volume.name);
+        self.volumes_by_node.extend(node_keys(&volume));
+        if volume.transfer.is_some() {
+            self.moving_volumes.insert(volume.name.clone());
+        }
+        self.cluster_volumes.insert(volume.name.clone(), volume);
+    }
+
+    pub(super) fn delete_volume(&mut self, name: &str) {
+        let Some(volume) = self.cluster_volumes.remove(name) else { return };
+        for key in node_keys(&volume) {
+            self.volumes_by_node.remove(&key);
+        }
+        self.moving_volumes.remove(name);
+    }
+
     /// The volume copies that a node has reported in full, including their generations, sorted by name.
     pub fn reported_copies(&self, node: NodeId) -> &[VolumeCopy] {
         self.volume_reports.get(&node).map_or(&[], |report| &report.copies)
@@ -82,4 +110,9 @@ impl State {
     pub(crate) fn volume_report_map(&self) -> &OrdMap<NodeId, Arc<VolumeReport>> {
         &self.volume_reports
     }
+}
+
+fn node_keys(volume: &Volume) -> impl Iterator<Item = (NodeId, String)> {
+    let target = volume.transfer.as_ref().map(|transfer| transfer.target);
+    volume.home.into_iter().chain(target).map(|node| (node, volume.name.clone()))
 }

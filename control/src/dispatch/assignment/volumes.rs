@@ -80,14 +80,11 @@ pub(super) fn assigned_volumes(
         .tasks_on(node)
         .filter(|task| task.is_live())
         .flat_map(|task| volume_use::task_volume_uses(state, task));
-    let volume_names: BTreeSet<String> =
-        state.copies_on(node).map(|copy| copy.name).chain(of_tasks.map(|it| it.name)).collect();
+    let mut names: BTreeSet<String> = of_tasks.map(|used| used.name).collect();
+    names.extend(state.copies_on(node).map(|copy| copy.name));
+    names.extend(state.volumes_at(node).map(|volume| volume.name.clone()));
     let is_target =
         |volume: &Volume| volume.transfer.as_ref().is_some_and(|transfer| transfer.target == node);
-    let involves_node = |volume: &&Arc<Volume>| {
-        volume.kind.is_managed()
-            && (volume.home == Some(node) || is_target(volume) || volume_names.contains(&volume.name))
-    };
     let assigned = |volume: &Arc<Volume>| {
         let is_settled = volume.origin == VolumeOrigin::Stored;
         let has_deleted_copy = volume.has_deleted_copy_on(node);
@@ -131,7 +128,8 @@ pub(super) fn assigned_volumes(
             },
         )
     };
-    state.cluster_volumes().filter(involves_node).map(assigned).collect()
+    let volumes = names.iter().filter_map(|name| state.volume(name));
+    volumes.filter(|volume| volume.kind.is_managed()).map(assigned).collect()
 }
 
 fn images(

@@ -8,11 +8,11 @@ use super::directory::{
 use super::names::{self, DiscoverySettings, NamedEntry};
 use crate::ids::{NetworkId, ServiceId, TaskId};
 use crate::model::{
-    ChallengeResponse, DEFAULT_NAMESPACE, Health, Labels, Network, Node, NodeStatus, Observed, PoolRole,
-    Service, Slot, Subnet, Task, namespace_of,
+    ChallengeResponse, DEFAULT_NAMESPACE, Health, Labels, Network, Node, NodeStatus, Observed, Service, Slot,
+    Subnet, Task, namespace_of,
 };
 use crate::rules::http::{self, HttpSource};
-use crate::state::{Owner, State};
+use crate::state::{Owner, ServiceFeature, State};
 use crate::util::diff::before_and_after;
 use imbl::ordmap::DiffItem;
 use std::collections::{BTreeMap, BTreeSet};
@@ -137,7 +137,10 @@ pub fn required_parts(
 
 /// Whether any port is published, or gateways have a route, a webhook or the web UI to serve.
 pub fn is_published(state: &State) -> bool {
-    state.services().any(|service| is_externally_reachable(state, service))
+    let reads_labels = state.cluster().is_some_and(|cluster| cluster.settings.http_labels);
+    let mut labeled = state.services_with(ServiceFeature::TraefikLabels);
+    state.services_with(ServiceFeature::Reachable).next().is_some()
+        || (reads_labels && labeled.any(|service| is_routed(state, service)))
         || http::webhooks::hosts(state).next().is_some()
         || http::ui::host(state).is_some()
 }
@@ -149,7 +152,7 @@ fn has_same_routing(before: &State, after: &State) -> bool {
         let after = &after.settings;
         (before.http_labels, &before.http) == (after.http_labels, &after.http)
     });
-    same_settings && before.http_references().eq(after.http_references())
+    same_settings && before.has_same_http_references(after)
 }
 
 /// Whether nodes need the exposed ports of a service's tasks.
@@ -159,9 +162,7 @@ fn needs_exposed_ports(state: &State, service: &Service) -> bool {
 
 /// Whether a service may be reachable from outside the cluster's networks, or has routing labels.
 fn is_externally_reachable(state: &State, service: &Service) -> bool {
-    !service.endpoint.ports.is_empty()
-        || is_routed(state, service)
-        || service.spec.endpoint.with_pool_role(PoolRole::Backend).next().is_some()
+    ServiceFeature::Reachable.is_of(service) || is_routed(state, service)
 }
 
 /// Whether gateways need the service in their routing tables.

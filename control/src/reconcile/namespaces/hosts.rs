@@ -221,7 +221,7 @@ fn certificate_claims(
     selects: &dyn Fn(&str) -> bool,
     names: CertificateNames<'_>,
 ) -> BTreeSet<HostClaim> {
-    let secrets = state.contents().filter(|it| it.is_certificate() && selects(&it.name));
+    let secrets = state.certificate_secrets().filter(|secret| selects(&secret.name));
     secrets
         .filter(|it| !it.labels.contains_key(ACME_LABEL) || namespace_of(&it.name) != DEFAULT_NAMESPACE)
         .filter_map(|it| state.payload(it.current_version().1.payload))

@@ -195,7 +195,7 @@ fn tasks_to_evict(
 /// For a dry run, simulates the node reports that would complete the next phase of each volume move.
 pub(crate) fn simulated_reports(state: &State) -> Vec<Change> {
     let targets: BTreeSet<NodeId> =
-        state.cluster_volumes().filter_map(|it| Some(it.transfer.as_ref()?.target)).collect();
+        state.moving_volumes().filter_map(|volume| Some(volume.transfer.as_ref()?.target)).collect();
     let report = |node| {
         let mut copies = state.reported_copies(node).to_vec();
         copies.retain(|copy| copy.location != CopyLocation::Incoming);

@@ -169,7 +169,7 @@ pub(crate) fn plan_move(
     let generations = moved.iter().map(|volume| volume.next_generation(index.copies(&volume.name), now));
     // A move is identified by its generation, so choose one above those of all moves in progress.
     let next_generations =
-        state.cluster_volumes().filter_map(|volume| Some(volume.transfer.as_ref()?.generation + 1));
+        state.moving_volumes().filter_map(|volume| Some(volume.transfer.as_ref()?.generation + 1));
     let generation = generations.chain(next_generations).max().unwrap_or_default();
     let transfer = Some(VolumeMove { target: target.id, generation, finalizing: false, downtime_max });
     let with_transfer =

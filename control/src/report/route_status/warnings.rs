@@ -18,9 +18,8 @@ pub(crate) fn warnings_by_service(state: &State, ids: &[ServiceId]) -> BTreeMap<
     let inspector =
         LazyCell::new(|| RouteInspector::new(state, settings, &routed_services, &[], state.cluster_time()));
     let gaps = LazyCell::new(|| exposure::protection_gaps(&routed_services, &inspector.router));
-    let has_user_certificate = LazyCell::new(|| {
-        state.contents().any(|it| it.is_certificate() && !it.labels.contains_key(ACME_LABEL))
-    });
+    let has_user_certificate =
+        LazyCell::new(|| state.certificate_secrets().any(|secret| !secret.labels.contains_key(ACME_LABEL)));
     let mut by_service = BTreeMap::new();
     for service in ids.iter().filter_map(|id| state.service(*id)) {
         let mut warnings = Vec::from_iter(unread_labels_warning(settings, service));

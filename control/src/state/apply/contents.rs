@@ -61,6 +61,7 @@ impl Transaction {
             return stale_error(format!("{} {} is used by {kind} {user}", content.kind, content.name));
         }
         self.state.contents.remove(&id);
+        self.state.certificate_secrets.remove(&id);
         self.state.content_names.remove(&(content.kind, content.name));
         self.record_event(Object::Content(id), EventKind::Removed);
         Ok(())
@@ -83,7 +84,7 @@ impl Transaction {
         content.meta.version = self.index;
         content.meta.updated_at = self.proposed_at;
         self.record_event(Object::Content(content.id), EventKind::Updated);
-        self.state.contents.insert(content.id, Arc::new(content));
+        self.state.store_content(Arc::new(content));
     }
 
     pub(super) fn require_content(&self, id: ContentId) -> Result<Content, StaleProposal> {

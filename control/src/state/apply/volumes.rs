@@ -20,13 +20,13 @@ impl Transaction {
             return stale_error(format!("volume {name} has changed"));
         }
         let Some(volume) = volume else {
-            self.state.cluster_volumes.remove(name);
+            self.state.delete_volume(name);
             return Ok(());
         };
         let recorded = self.state.volume(name).map_or(0, |existing| existing.restart_before);
         let restart_before = if restart { self.index } else { recorded };
         let volume = Volume { name: name.to_owned(), version: self.index, restart_before, ..volume.clone() };
-        self.state.cluster_volumes.insert(name.to_owned(), Arc::new(volume));
+        self.state.put_volume(Arc::new(volume));
         Ok(())
     }
 
@@ -57,11 +57,10 @@ impl Transaction {
     /// Forgets in-progress volume moves when a new cluster is forced from a possibly outdated state. The moves are not
     /// aborted: they may have completed since, so their source copies must stay sealed against use.
     pub(super) fn forget_volume_moves(&mut self) {
-        let moving_volumes: Vec<_> =
-            self.state.cluster_volumes().filter(|it| it.transfer.is_some()).cloned().collect();
+        let moving_volumes: Vec<_> = self.state.moving_volumes().cloned().collect();
         for volume in moving_volumes {
             let volume = Volume { transfer: None, version: self.index, ..Volume::clone(&volume) };
-            self.state.cluster_volumes.insert(volume.name.clone(), Arc::new(volume));
+            self.state.put_volume(Arc::new(volume));
         }
     }
 }
