@@ -3,6 +3,8 @@
 
 #[path = "build/names.rs"]
 mod names;
+#[path = "build/renames.rs"]
+mod renames;
 #[path = "build/services.rs"]
 mod services;
 
@@ -46,7 +48,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     for file in FILES {
         println!("cargo::rerun-if-changed={file}");
     }
-    let descriptors = protox::compile(FILES, ["."])?;
+    let mut descriptors = protox::compile(FILES, ["."])?;
     let mut fields = String::new();
     for file in descriptors
         .file
@@ -66,6 +68,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         format!("&{:?}", response_streams(&descriptors)),
     )?;
     std::fs::write(to, fields)?;
+    renames::apply(&mut descriptors);
     // With ordered maps, equal values have equal encodings. `Bytes` avoids copies on the way to the Raft log.
     prost_build::Config::new()
         .service_generator(Box::new(services::Generator::default()))

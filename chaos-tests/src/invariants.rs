@@ -5,9 +5,9 @@
 //! harness that runs the cluster reports violations under the name defined here.
 
 mod certificates;
-mod contents;
 mod converged;
 mod dependencies;
+mod file_objects;
 mod jobs;
 mod network;
 mod placement;
@@ -142,10 +142,10 @@ invariants! {
         Check::State(rules::check_generic_resources);
     PAYLOADS_EXIST = "payloads exist",
         "Every payload that a version, a service, a revision, a release or a live task references exists.",
-        Check::State(contents::check_payloads_exist);
+        Check::State(file_objects::check_payloads_exist);
     PAYLOADS_ARE_DELIVERED = "payloads are delivered",
         "A node's assignment names the secrets, configs and credentials that its live tasks and its gateway need, and no others.",
-        Check::State(contents::check_payloads_delivered);
+        Check::State(file_objects::check_payloads_delivered);
     FILES_MATCH_TASKS = "files match tasks",
         "A node has the payloads that its containers need and, once converged, no others; files match their task's spec.",
         Check::Harness;

@@ -1,7 +1,7 @@
 //! The [`Field`] trait, which reports the feature level that a stored value needs and visits its timestamps. For
 //! structs and enums, it is generated from the declaration; see `declare.rs`.
 
-use crate::ids::{ClusterId, ContentId, NetworkId, NodeId, PayloadId, RaftId, ServiceId, TaskId};
+use crate::ids::{ClusterId, FileObjectId, NetworkId, NodeId, PayloadId, RaftId, ServiceId, TaskId};
 use crate::time::{Timestamp, WallTime};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
@@ -58,7 +58,7 @@ macro_rules! values {
     )+};
 }
 values!(with default: bool, i32, u8, u16, u32, u64, String, Box<str>, Duration, WallTime);
-values!(IpAddr, Ipv4Addr, ClusterId, ContentId, NetworkId, NodeId, PayloadId, RaftId, ServiceId, TaskId);
+values!(IpAddr, Ipv4Addr, ClusterId, FileObjectId, NetworkId, NodeId, PayloadId, RaftId, ServiceId, TaskId);
 
 impl Field for Timestamp {
     fn needs(&self) -> u32 {

@@ -60,7 +60,7 @@ ids! {
     /// An overlay network.
     NetworkId,
     /// A secret, a config or a credential.
-    ContentId,
+    FileObjectId,
     /// The data of one version of a secret, config or credential.
     PayloadId,
 }

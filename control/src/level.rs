@@ -93,7 +93,7 @@ pub const REASON_CODES: u32 = 7;
 /// The feature level from which nodes can run tasks in namespaces other than `default`.
 pub const QUALIFIED_NAMES: u32 = 7;
 /// The feature level from which secrets and configs may be empty.
-pub const EMPTY_CONTENTS: u32 = 7;
+pub const EMPTY_FILE_OBJECTS: u32 = 7;
 /// The feature level that adds cron jobs.
 pub const CRON_JOBS: u32 = 7;
 /// The feature level that adds autoscaling policies and the load reports that they need.

@@ -53,7 +53,7 @@ pub mod time;
 pub mod util;
 pub mod worker;
 
-pub use ids::{ClusterId, ContentId, NetworkId, NodeId, PayloadId, RaftId, ServiceId, TaskId};
+pub use ids::{ClusterId, FileObjectId, NetworkId, NodeId, PayloadId, RaftId, ServiceId, TaskId};
 pub use leader::control_loop::{ControlLoop, tick};
 pub use reconcile::allocator::{cluster_ips::cluster_ip_holder, free_port};
 pub use reconcile::liveness::Heartbeats;

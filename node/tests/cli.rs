@@ -1,7 +1,7 @@
 //! Runs the real CLI against a fake daemon with canned responses.
 
-mod cli_contents;
 mod cli_fake;
+mod cli_file_objects;
 mod cli_stacks;
 
 use cli_fake::Fake;

@@ -12,7 +12,10 @@ pub struct Generator {
 }
 
 impl ServiceGenerator for Generator {
-    fn generate(&mut self, service: Service, code: &mut String) {
+    fn generate(&mut self, mut service: Service, code: &mut String) {
+        for method in &mut service.methods {
+            method.name = crate::renames::member_name(&method.name).to_owned();
+        }
         code.push_str(&client_module(&service));
         code.push_str(&server_module(&service));
 

@@ -18,13 +18,10 @@ pub mod windows;
 
 pub use convert::{Invalid, Problem};
 
-/// The generated messages, clients and servers of `rswarm.v1`.
+/// The generated messages, clients and servers of `rswarm.v1`. `build/renames.rs` gives a few of them other names.
 #[allow(missing_docs, clippy::all, clippy::pedantic)]
 pub mod v1 {
     tonic::include_proto!("rswarm.v1");
-
-    // The schema keeps the released name.
-    pub use self::{Rehearsal as DryRunResult, rehearsal as dry_run_result};
 
     /// The messages that managers write to disk.
     pub mod store {

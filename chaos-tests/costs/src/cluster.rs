@@ -4,13 +4,13 @@ use crate::stacks::{self, APPLICATION_SERVICES, REPLICAS};
 use anyhow::{Context, Result, bail, ensure};
 use rswarm_control::admission::{self, ClusterInit, JoinRequest, Request, RequestResult, SessionRequest};
 use rswarm_control::model::{
-    Availability, ContentKind, ContentSpec, DeclaredSet, Description, Desired, Health, JoinTokens, Observed,
-    RedactedBytes, Resources, Role, SecretString, Settings, Task, VolumeCopy,
+    Availability, DeclaredSet, Description, Desired, FileObjectKind, FileObjectSpec, Health, JoinTokens,
+    Observed, RedactedBytes, Resources, Role, SecretString, Settings, Task, VolumeCopy,
 };
 use rswarm_control::reconcile::volumes;
 use rswarm_control::{Change, ControlLoop, Heartbeats, NodeId, Proposal, Report, State, Timestamp, level};
 use rswarm_formats::compose;
-use rswarm_formats::draft::ContentDraft;
+use rswarm_formats::draft::FileObjectDraft;
 use rswarm_formats::files::set::{DeployMode, to_declared_set};
 use rswarm_formats::files::{Files, ReadResult};
 use std::time::Duration;
@@ -47,14 +47,14 @@ impl Cluster {
     /// A cluster in which the objects of all kinds grow with the services. Each stack has had an update.
     pub fn with_applications(services: usize, workers: usize) -> Result<Self> {
         let mut cluster = Self::empty(services, workers)?;
-        let keys = cluster.upload(ContentDraft {
-            kind: ContentKind::Secret,
+        let keys = cluster.upload(FileObjectDraft {
+            kind: FileObjectKind::Secret,
             name: "backup-keys".into(),
             labels: Default::default(),
             template: false,
             bytes: RedactedBytes(BACKUP_KEYS.as_bytes().into()),
         })?;
-        cluster.submit(&Request::CreateContent(keys))?;
+        cluster.submit(&Request::CreateFileObject(keys))?;
         let applications = services / APPLICATION_SERVICES;
         for settings in ["old", "new"] {
             for number in 0..applications {
@@ -93,20 +93,20 @@ impl Cluster {
             bail!("the Compose file needs other files");
         };
         ensure!(declared.is_valid(), "the Compose file is invalid: {:?}", declared.diagnostics);
-        let drafts = std::mem::take(&mut declared.contents);
-        let contents = drafts.into_iter().map(|draft| self.upload(draft)).collect::<Result<_>>()?;
+        let drafts = std::mem::take(&mut declared.file_objects);
+        let file_objects = drafts.into_iter().map(|draft| self.upload(draft)).collect::<Result<_>>()?;
         Ok(DeclaredSet {
-            contents,
+            file_objects,
             ..to_declared_set(&name, COMPOSE_FILE.into(), declared, DeployMode::default())
         })
     }
 
-    fn upload(&mut self, draft: ContentDraft) -> Result<ContentSpec> {
-        let ContentDraft { kind, name, labels, template, bytes } = draft;
+    fn upload(&mut self, draft: FileObjectDraft) -> Result<FileObjectSpec> {
+        let FileObjectDraft { kind, name, labels, template, bytes } = draft;
         let RequestResult::Payload(payload) = self.submit(&Request::AddPayload(bytes))? else {
             bail!("no payload was added");
         };
-        Ok(ContentSpec { kind, name, labels, template, payload })
+        Ok(FileObjectSpec { kind, name, labels, template, payload })
     }
 
     pub fn submit(&mut self, request: &Request) -> Result<RequestResult> {

@@ -32,7 +32,7 @@ pub(super) fn check_orders_resume(step: &Step<'_>) -> CheckResult {
 /// Checks that a host with a route keeps its certificate until it expires.
 pub(super) fn check_retained(step: &Step<'_>) -> CheckResult {
     let has_secret = |state: &State, certificate: &HostCertificate| {
-        certificate.secret.is_some_and(|secret| state.content(secret).is_some())
+        certificate.secret.is_some_and(|secret| state.file_object(secret).is_some())
     };
     for certificate in step.before.certificates() {
         let is_retained = step

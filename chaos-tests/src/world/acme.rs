@@ -3,7 +3,7 @@
 //! the requests that it receives.
 
 use super::rng::Rng;
-use rswarm_control::model::{ChallengeResponse, Content};
+use rswarm_control::model::{ChallengeResponse, FileObject};
 use rswarm_control::rules::certificates::{HOST_ORDERS_MAX, OrderError};
 use rswarm_control::{State, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
@@ -243,7 +243,7 @@ impl Certificate {
     }
 
     /// The certificate in a secret.
-    pub(super) fn of(state: &State, secret: &Content) -> Option<Self> {
+    pub(super) fn of(state: &State, secret: &FileObject) -> Option<Self> {
         Self::read(&state.payload(secret.current_version().1.payload)?.bytes.0)
     }
 }

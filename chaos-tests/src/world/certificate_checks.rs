@@ -55,7 +55,7 @@ impl World {
         for route in state.services().flat_map(|service| &service.spec.endpoint.http) {
             let host = route.address.split('/').next().unwrap_or_default();
             let is_certified = |name: &str| {
-                let secret = state.certificate(name).and_then(|record| state.content(record.secret?));
+                let secret = state.certificate(name).and_then(|record| state.file_object(record.secret?));
                 let certificate = secret.and_then(|secret| Certificate::of(state, secret));
                 certificate.is_some_and(|certificate| {
                     certificate.host == name && certificate.valid.contains(&(self.now / 1_000))
@@ -75,8 +75,8 @@ impl World {
     /// A node with a gateway that lacks a certificate, or another one that has the key, if there is one.
     fn key_mismatch(&self) -> Option<String> {
         let state = &self.log.committed_state;
-        let keys = state.contents().filter(|content| content.is_certificate());
-        let keys: Vec<PayloadId> = keys.map(|content| content.current_version().1.payload).collect();
+        let keys = state.file_objects().filter(|file_object| file_object.is_certificate());
+        let keys: Vec<PayloadId> = keys.map(|file_object| file_object.current_version().1.payload).collect();
         self.machines.iter().enumerate().find_map(|(m, machine)| {
             let node = state.node(machine.node?).filter(|node| node.status == NodeStatus::Ready)?;
             let is_wrong = |key: &&PayloadId| machine.payloads.contains(*key) != has_gateway(node);
@@ -95,7 +95,9 @@ impl World {
 /// The hosts for which users have supplied their own certificates.
 pub(super) fn user_managed_hosts(state: &State) -> BTreeSet<String> {
     let own = state
-        .contents()
-        .filter(|content| content.is_certificate() && !content.labels.contains_key(ACME_LABEL));
-    own.filter_map(|content| Certificate::of(state, content)).map(|certificate| certificate.host).collect()
+        .file_objects()
+        .filter(|file_object| file_object.is_certificate() && !file_object.labels.contains_key(ACME_LABEL));
+    own.filter_map(|file_object| Certificate::of(state, file_object))
+        .map(|certificate| certificate.host)
+        .collect()
 }

@@ -7,9 +7,9 @@ use super::orders::secret_of;
 use super::rng::Rng;
 use super::{Event, InjectedBug, Options, World};
 use crate::invariants::has_gateway;
-use rswarm_control::admission::{ContentSpec, NodeUpdate, Request};
+use rswarm_control::admission::{FileObjectSpec, NodeUpdate, Request};
 use rswarm_control::model::{
-    ACME_LABEL, Acme, AddressBlock, ContainerSpec, ContentKind, HTTP_LABEL, HttpRoute, Labels, NodeStatus,
+    ACME_LABEL, Acme, AddressBlock, ContainerSpec, FileObjectKind, HTTP_LABEL, HttpRoute, Labels, NodeStatus,
     RedactedBytes, ServiceSpec, Settings,
 };
 use rswarm_control::rules::certificates::dns::SOLVER_LABEL;
@@ -115,7 +115,7 @@ impl World {
         let (bytes, name) = TOKEN;
         let is_wanted = self.http.as_ref().is_some_and(|http| http.has_dns_provider)
             && state.feature_level() >= level::ACME_CERTIFICATES
-            && state.content_by_name(ContentKind::Secret, name).is_none();
+            && state.file_object_by_name(FileObjectKind::Secret, name).is_none();
         if is_wanted {
             self.request(Request::AddPayload(RedactedBytes(bytes.as_bytes().into())), None);
         }
@@ -138,10 +138,10 @@ impl World {
         let (token, name) = TOKEN;
         if **bytes == *token.as_bytes() {
             let labels = Labels::from([(SOLVER_LABEL.to_owned(), "cloudflare".to_owned())]);
-            let kind = ContentKind::Secret;
+            let kind = FileObjectKind::Secret;
             let name = name.to_owned();
-            let secret = ContentSpec { kind, name, labels, template: false, payload };
-            return Some(Request::CreateContent(secret));
+            let secret = FileObjectSpec { kind, name, labels, template: false, payload };
+            return Some(Request::CreateFileObject(secret));
         }
         let certificate = Certificate::read(bytes)?;
         let mut secret = secret_of(&certificate.host, payload);
@@ -149,7 +149,7 @@ impl World {
             secret.name = USER_MANAGED_HOST.into();
             secret.labels.remove(ACME_LABEL);
         }
-        Some(Request::CreateContent(secret))
+        Some(Request::CreateFileObject(secret))
     }
 
     /// Gives a service another route, takes one away, or gives it one by labels.

@@ -352,7 +352,7 @@ impl World {
                 Object::Node(id) => id.0,
                 Object::Service(id) => id.0,
                 Object::Network(id) => id.0,
-                Object::Content(id) => id.0,
+                Object::FileObject(id) => id.0,
                 Object::Task(id) => id.0,
             };
             if event.kind == EventKind::Created && !self.ids.insert(id) {
@@ -560,8 +560,10 @@ fn summarize(change: &Change) -> String {
             format!("gateway of {node} has {address:?} on {network}")
         }
         Change::AddPayload(payload) => format!("payload {}", payload.id),
-        Change::CreateContent(content) => format!("{} {}", content.kind, content.name),
-        Change::UpdateContent { content, payload, .. } => format!("content {content} has {payload:?}"),
+        Change::CreateFileObject(file_object) => format!("{} {}", file_object.kind, file_object.name),
+        Change::UpdateFileObject { file_object, payload, .. } => {
+            format!("content {file_object} has {payload:?}")
+        }
         Change::SetCertificate { host, .. } => format!("certificate of {host}"),
         Change::Declare { object, declaration } => format!("{object:?} belongs to {}", declaration.owner),
         Change::AddRelease(release) => format!("release {} of {}", release.number, release.set.owner),

@@ -6,12 +6,12 @@
 mod acme;
 mod certificate_checks;
 mod clocks;
-mod contents;
 mod convergence;
 mod credentials;
 mod delivery;
 mod drill;
 mod faults;
+mod file_objects;
 mod http;
 mod leader;
 mod log;

@@ -7,12 +7,13 @@ use super::leader::Ticket;
 use super::machine::Power;
 use super::{Event, InjectedBug, MachineIndex, World};
 use crate::invariants::{self, has_gateway};
-use rswarm_control::admission::{self, ContentSpec, Request, RequestResult};
+use rswarm_control::admission::{self, FileObjectSpec, Request, RequestResult};
 use rswarm_control::model::{
-    ACME_LABEL, CERTIFICATE_LABEL, ChallengeResponse, Content, ContentKind, HostCertificate, RedactedBytes,
+    ACME_LABEL, CERTIFICATE_LABEL, ChallengeResponse, FileObject, FileObjectKind, HostCertificate,
+    RedactedBytes,
 };
 use rswarm_control::rules::certificates::{self, ChallengeMethod, OrderError};
-use rswarm_control::{Change, ContentId, PayloadId, Proposal, State, Timestamp};
+use rswarm_control::{Change, FileObjectId, PayloadId, Proposal, State, Timestamp};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -44,7 +45,7 @@ pub(super) enum Step {
     /// Store the certificate, whose payload has been uploaded.
     Store { payload: PayloadId, certificate: Certificate },
     /// Record the certificate in this secret.
-    RecordCertificate { secret: ContentId, certificate: Certificate },
+    RecordCertificate { secret: FileObjectId, certificate: Certificate },
     /// Record a failure.
     Fail(OrderError),
     /// Forget a host that has no route.
@@ -262,11 +263,11 @@ impl World {
                 ],
                 None,
             ),
-            Step::Forget => match record.secret.filter(|secret| state.content(*secret).is_some()) {
+            Step::Forget => match record.secret.filter(|secret| state.file_object(*secret).is_some()) {
                 Some(secret) => {
-                    let kind = ContentKind::Secret;
-                    let content = secret.to_string();
-                    let (changes, _) = admit(state, &Request::RemoveContent { kind, content }, at)?;
+                    let kind = FileObjectKind::Secret;
+                    let file_object = secret.to_string();
+                    let (changes, _) = admit(state, &Request::RemoveFileObject { kind, file_object }, at)?;
                     StepResult::Wrote(changes, Some(Step::Forget))
                 }
                 None => {
@@ -295,12 +296,12 @@ impl World {
 
 /// The imported certificates that the cluster has yet to take over.
 fn imported(state: &State) -> Vec<(String, Step)> {
-    let of = |content: &Arc<Content>| {
-        let host = content.labels.get(ACME_LABEL).filter(|host| state.certificate(host).is_none())?;
-        let certificate = Certificate::of(state, content)?;
-        Some((host.clone(), Step::RecordCertificate { secret: content.id, certificate }))
+    let of = |file_object: &Arc<FileObject>| {
+        let host = file_object.labels.get(ACME_LABEL).filter(|host| state.certificate(host).is_none())?;
+        let certificate = Certificate::of(state, file_object)?;
+        Some((host.clone(), Step::RecordCertificate { secret: file_object.id, certificate }))
     };
-    state.contents().filter_map(of).collect()
+    state.file_objects().filter_map(of).collect()
 }
 
 fn admit(
@@ -328,30 +329,31 @@ fn store(
     record: &HostCertificate,
     payload: PayloadId,
     at: Timestamp,
-) -> Result<(Vec<Change>, ContentId), OrderError> {
-    let secret = record.secret.and_then(|secret| state.content(secret));
+) -> Result<(Vec<Change>, FileObjectId), OrderError> {
+    let secret = record.secret.and_then(|secret| state.file_object(secret));
     // A leader that was lost may have stored a certificate, and not recorded it.
-    let is_of_host = |content: &&Arc<Content>| content.labels.get(ACME_LABEL) == Some(&record.host);
-    let request = match secret.or_else(|| state.contents().find(is_of_host)) {
-        Some(secret) => Request::UpdateContent {
-            kind: ContentKind::Secret,
-            content: secret.id.to_string(),
+    let is_of_host =
+        |file_object: &&Arc<FileObject>| file_object.labels.get(ACME_LABEL) == Some(&record.host);
+    let request = match secret.or_else(|| state.file_objects().find(is_of_host)) {
+        Some(secret) => Request::UpdateFileObject {
+            kind: FileObjectKind::Secret,
+            file_object: secret.id.to_string(),
             version: None,
             labels: None,
             payload: Some(payload),
         },
-        None => Request::CreateContent(secret_of(&record.host, payload)),
+        None => Request::CreateFileObject(secret_of(&record.host, payload)),
     };
     match admit(state, &request, at)? {
-        (changes, RequestResult::Content(secret)) => Ok((changes, secret)),
+        (changes, RequestResult::FileObject(secret)) => Ok((changes, secret)),
         _ => Err(OrderError { message: "the secret was not stored".into(), ..OrderError::default() }),
     }
 }
 
 /// The secret with a host's certificate, which the cluster renews.
-pub(super) fn secret_of(host: &str, payload: PayloadId) -> ContentSpec {
+pub(super) fn secret_of(host: &str, payload: PayloadId) -> FileObjectSpec {
     let labels = [(CERTIFICATE_LABEL, ""), (ACME_LABEL, host)];
     let labels = labels.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
     let name = certificates::secret_name(host);
-    ContentSpec { kind: ContentKind::Secret, name, labels, template: false, payload }
+    FileObjectSpec { kind: FileObjectKind::Secret, name, labels, template: false, payload }
 }

@@ -1,7 +1,7 @@
 //! The simulated user's apply sets: two stacks that are repeatedly applied with changes.
 
 use super::World;
-use super::contents::file;
+use super::file_objects::file;
 use rswarm_control::admission::{DeclaredService, DeclaredSet, Joined, NetworkSpec, Request, field_names};
 use rswarm_control::level;
 use rswarm_control::model::{Condition, OnChange, ServiceSpec};
@@ -11,8 +11,9 @@ impl World {
     pub(super) fn apply_set(&mut self) {
         let owner = self.rng.pick(&["shop", "blog"]).unwrap_or("shop");
         let network = format!("{owner}-net");
-        let contents = self.declared_contents(owner);
-        let configs: Vec<_> = contents.iter().map(|content| file(&content.name, OnChange::Restart)).collect();
+        let file_objects = self.declared_file_objects(owner);
+        let configs: Vec<_> =
+            file_objects.iter().map(|file_object| file(&file_object.name, OnChange::Restart)).collect();
         let services = (0..self.rng.below(4)).map(|number| {
             let mut spec = ServiceSpec { name: format!("{owner}-{number}"), ..self.spec() };
             // Each waits for the one before it.
@@ -35,7 +36,7 @@ impl World {
             DeclaredService { spec, fields, networks }
         });
         let set = DeclaredSet {
-            contents,
+            file_objects,
             owner: owner.into(),
             services: services.collect(),
             networks: vec![NetworkSpec::new(network)],

@@ -199,8 +199,10 @@ impl World {
                 RequestResult::Service(id),
             ) => state.service(id).is_none(),
             (Request::CreateNetwork(_), RequestResult::Network(id)) => state.network(id).is_some(),
-            (Request::CreateContent(_), RequestResult::Content(id)) => state.content(id).is_some(),
-            (Request::RemoveContent { .. }, RequestResult::Content(id)) => state.content(id).is_none(),
+            (Request::CreateFileObject(_), RequestResult::FileObject(id)) => state.file_object(id).is_some(),
+            (Request::RemoveFileObject { .. }, RequestResult::FileObject(id)) => {
+                state.file_object(id).is_none()
+            }
             (Request::Join(_), RequestResult::Node(id)) => state.node(id).is_some(),
             (Request::RemoveNode { .. }, RequestResult::Node(id)) => state.node(id).is_none(),
             _ => true,
@@ -258,7 +260,7 @@ impl World {
         if self.options.skipped.user_requests.contains(&number) {
             return;
         }
-        if self.change_placement() || self.options.operations && self.change_contents() {
+        if self.change_placement() || self.options.operations && self.change_file_objects() {
             return;
         }
         let state = self.log.committed_state.clone();

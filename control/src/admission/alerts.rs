@@ -195,7 +195,7 @@ fn check_object(state: &State, silence: &AlertSilence) -> Result<(), Rejection> 
         || state.sync(name).is_some()
         || state.backup_policy(name).is_some()
         || state.cluster_volumes().any(|it| it.name == *name)
-        || state.contents().any(|it| it.name == *name)
+        || state.file_objects().any(|it| it.name == *name)
         || state.manifests().any(|it| crate::model::qualify(&it.namespace, &it.name) == *name);
     let is_global = state.nodes().any(|it| it.hostname == *name)
         || state.certificate(name).is_some()

@@ -5,11 +5,12 @@ mod objects;
 use super::ProjectAction;
 use crate::admission::{BackupAction, CronAction, NodeUpdate, Request, VolumeAction};
 use crate::model::{
-    AuditRecord, ContentKind, DEFAULT_NAMESPACE, IdentityKind, ServiceSpec, Settings, namespace_of, qualify,
+    AuditRecord, DEFAULT_NAMESPACE, FileObjectKind, IdentityKind, ServiceSpec, Settings, namespace_of,
+    qualify,
 };
 use crate::rules::access::Caller;
 use crate::rules::autolock::AutolockAction;
-use crate::rules::lookup::{find_content, find_network, find_node, find_service};
+use crate::rules::lookup::{find_file_object, find_network, find_node, find_service};
 use crate::state::{Change, State};
 
 /// Returns the changes that add a request to the audit log. `changes` are the request's admitted changes.
@@ -116,11 +117,15 @@ impl AuditRecordBuilder<'_> {
                 self.network_record(&format!("network.{action}"), network, &format!("namespace={namespace}"))
             }
             Request::RemoveNetwork { network } => self.network_record("network.remove", network, ""),
-            Request::CreateContent(spec) => {
+            Request::CreateFileObject(spec) => {
                 self.object_record(&format!("{}.create", spec.kind.word()), &spec.name, "")
             }
-            Request::UpdateContent { kind, content, .. } => self.content_record(*kind, "update", content),
-            Request::RemoveContent { kind, content } => self.content_record(*kind, "remove", content),
+            Request::UpdateFileObject { kind, file_object, .. } => {
+                self.file_object_record(*kind, "update", file_object)
+            }
+            Request::RemoveFileObject { kind, file_object } => {
+                self.file_object_record(*kind, "remove", file_object)
+            }
             Request::UpdateNode(update) => self.node_record("node.update", &update.node, node_update(update)),
             Request::RemoveNode { node, .. } => self.node_record("node.remove", node, ""),
             Request::Leave { node, .. } => self.node_record("node.leave", &node.to_string(), ""),
@@ -195,11 +200,11 @@ impl AuditRecordBuilder<'_> {
         )
     }
 
-    fn content_record(&self, kind: ContentKind, verb: &str, text: &str) -> AuditRecord {
-        let content = find_content(self.state, kind, text);
+    fn file_object_record(&self, kind: FileObjectKind, verb: &str, text: &str) -> AuditRecord {
+        let file_object = find_file_object(self.state, kind, text);
         self.object_record(
             &format!("{}.{verb}", kind.word()),
-            content.as_ref().map_or(text, |it| &it.name),
+            file_object.as_ref().map_or(text, |it| &it.name),
             "",
         )
     }

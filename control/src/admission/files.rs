@@ -2,7 +2,7 @@
 
 use super::Rejection;
 use super::validate::{invalid, is_path};
-use crate::model::{ContainerSpec, ContentFile, ContentKind, OnChange, signal_number};
+use crate::model::{ContainerSpec, FileObjectKind, FileReference, OnChange, signal_number};
 use crate::util::spelling::sanitize_for_display;
 use std::collections::BTreeSet;
 
@@ -29,7 +29,7 @@ pub(super) fn check_mounted_files(spec: &ContainerSpec) -> Result<(), Rejection>
             return invalid(format!("mount: duplicate target `{target_text}`"));
         }
     }
-    for (kind, file) in spec.options.content_files().filter(|(_, file)| !file.as_env) {
+    for (kind, file) in spec.options.file_references().filter(|(_, file)| !file.as_env) {
         check_file(kind, file)?;
         let path = file.path(kind);
         if !used_targets.insert(normalize_path(&path)) {
@@ -39,7 +39,7 @@ pub(super) fn check_mounted_files(spec: &ContainerSpec) -> Result<(), Rejection>
     Ok(())
 }
 
-fn check_file(kind: ContentKind, file: &ContentFile) -> Result<(), Rejection> {
+fn check_file(kind: FileObjectKind, file: &FileReference) -> Result<(), Rejection> {
     let name = &file.name;
     let path = file.path(kind);
     let names_a_file = !matches!(path.rsplit('/').next(), None | Some("" | "."));
@@ -71,10 +71,10 @@ mod tests {
     use super::*;
     use crate::model::Mount;
 
-    fn file(name: &str, target: &str) -> ContentFile {
+    fn file(name: &str, target: &str) -> FileReference {
         let name = name.to_owned();
         let target = target.to_owned();
-        ContentFile { name, target, mode: ContentFile::DEFAULT_MODE, ..ContentFile::default() }
+        FileReference { name, target, mode: FileReference::DEFAULT_MODE, ..FileReference::default() }
     }
 
     fn message(change: impl FnOnce(&mut ContainerSpec)) -> String {
@@ -97,7 +97,7 @@ mod tests {
 
     #[test]
     fn target_paths_must_be_unique() {
-        let twice = |one: ContentFile, other: ContentFile| {
+        let twice = |one: FileReference, other: FileReference| {
             message(|spec| (spec.options.secrets, spec.options.configs) = (vec![one], vec![other]))
         };
         let report = twice(file("a", ""), file("b", "/run/secrets//a"));
@@ -121,7 +121,7 @@ mod tests {
 
     #[test]
     fn modes_signals_and_numbers_of_files_are_checked() {
-        let with = |change: fn(&mut ContentFile)| {
+        let with = |change: fn(&mut FileReference)| {
             let mut changed = file("app", "");
             change(&mut changed);
             message(|spec| spec.options.configs.push(changed))

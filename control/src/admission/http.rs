@@ -5,7 +5,7 @@ use super::Rejection;
 use super::validate::invalid;
 use crate::ids::PayloadId;
 use crate::model::{
-    ContentKind, DEFAULT_NAMESPACE, HttpReference, ServiceSpec, Settings, describe_for, namespace_of,
+    DEFAULT_NAMESPACE, FileObjectKind, HttpReference, ServiceSpec, Settings, describe_for, namespace_of,
 };
 use crate::rules::http::{exclusive_routes, webhooks};
 use crate::state::State;
@@ -71,17 +71,17 @@ pub(super) fn check_service_routes(
 /// Validates a secret that HTTP routes use as an htpasswd file, or a config that they use as a maintenance page.
 pub(super) fn check_file(
     state: &State,
-    kind: ContentKind,
+    kind: FileObjectKind,
     name: &str,
     payload: PayloadId,
 ) -> Result<(), Rejection> {
     let Some(payload) = state.payload(payload) else { return Ok(()) };
     let problem = match (kind, str::from_utf8(&payload.bytes.0)) {
         (_, Err(_)) => Some("it is not UTF-8 text".to_owned()),
-        (ContentKind::Secret, Ok(text)) => htpasswd::parse(text).err(),
+        (FileObjectKind::Secret, Ok(text)) => htpasswd::parse(text).err(),
         (_, Ok(text)) => (text.len() > PAGE_BYTES_MAX).then(|| format!("it is over {PAGE_BYTES_MAX} bytes")),
     };
-    let role = if kind == ContentKind::Secret { "an htpasswd file" } else { "a maintenance page" };
+    let role = if kind == FileObjectKind::Secret { "an htpasswd file" } else { "a maintenance page" };
     problem.map_or(Ok(()), |problem| invalid(format!("a route uses {kind} {name} as {role}, but {problem}")))
 }
 
@@ -169,7 +169,7 @@ fn validate_routes(state: &State, spec: &ServiceSpec) -> Result<(), Rejection> {
             state,
             kind,
             &name,
-            state.content_by_name(kind, &name).ok_or_else(missing)?.current_version().1.payload,
+            state.file_object_by_name(kind, &name).ok_or_else(missing)?.current_version().1.payload,
         )?;
     }
     Ok(())

@@ -16,13 +16,13 @@ mod batch;
 mod checks;
 mod cluster;
 mod containers;
-mod content;
 mod cron;
 pub(crate) mod cron_recovery;
 mod data_guard;
 mod defaults;
 mod dependencies;
 mod eviction;
+mod file_object;
 mod files;
 mod handover;
 pub mod host_access;
@@ -54,12 +54,12 @@ mod validate;
 mod volume;
 mod workloads;
 
-pub use crate::model::{ContentSpec, DeclaredService, DeclaredSet, Joined, NetworkSpec};
+pub use crate::model::{DeclaredService, DeclaredSet, FileObjectSpec, Joined, NetworkSpec};
 pub use crate::reconcile::address_pools::DEFAULT_NETWORK;
 pub use crate::rejection::Rejection;
 pub(crate) use crate::rejection::no_cluster_error;
 pub use crate::rules::lookup::{
-    TaskSelection, find_any, find_content, find_cron_job, find_network, find_node, find_running_task,
+    TaskSelection, find_any, find_cron_job, find_file_object, find_network, find_node, find_running_task,
     find_service, find_started_task, find_task, no_such_service_or_task,
 };
 pub use crate::rules::support::require_feature_level;
@@ -107,7 +107,9 @@ pub use set::{
 
 use crate::ids::{NodeId, PayloadId, RaftId};
 use crate::level;
-use crate::model::{ContentKind, Labels, RedactedBytes, Role, SecretString, ServiceSpec, Settings, Subnet};
+use crate::model::{
+    FileObjectKind, Labels, RedactedBytes, Role, SecretString, ServiceSpec, Settings, Subnet,
+};
 use crate::reconcile::rebalance;
 use crate::reconcile::root_ca::{self, NextRoot};
 use crate::state::{Change, RequestId, State};
@@ -200,18 +202,18 @@ pub enum Request {
     /// Upload data that a secret, config or credential can then reference as its payload.
     AddPayload(RedactedBytes),
     /// Create a secret, config or credential.
-    CreateContent(ContentSpec),
+    CreateFileObject(FileObjectSpec),
     /// Update a secret, config or credential; `None` keeps its labels or its data. A new payload, which must have been
     /// added before, updates all services that use it.
-    UpdateContent {
-        kind: ContentKind,
-        content: String,
+    UpdateFileObject {
+        kind: FileObjectKind,
+        file_object: String,
         version: Option<u64>,
         labels: Option<Labels>,
         payload: Option<PayloadId>,
     },
     /// Remove a secret, config or credential that no service uses.
-    RemoveContent { kind: ContentKind, content: String },
+    RemoveFileObject { kind: FileObjectKind, file_object: String },
     /// Change a node's role, availability, labels or taints.
     UpdateNode(NodeUpdate),
     /// Remove a node from the cluster, with `force` even if it is still running.
@@ -315,7 +317,7 @@ fn dispatch_request(
             strategy::check_no_canary(&old, spec)?;
             let update = autoscale::update(state, service, *version, spec, networks)?;
             let (mut changes, response) = pending::update_pending_specs(state, update);
-            content::apply_rotations_to_run(state, &old, &mut changes);
+            file_object::apply_rotations_to_run(state, &old, &mut changes);
             let mut changes = pending::await_run(state, &old, changes, options, now)?;
             if spec.task.force != old.spec.task.force
                 || spec.mode.replicas() > old.effective_mode().replicas().max(old.spec.mode.replicas())
@@ -368,16 +370,16 @@ fn dispatch_request(
             network_sharing::apply_action(state, network, namespace, *action)
         }
         Request::ChangeAccounts(action) => crate::rules::accounts::admit(state, action),
-        Request::AddPayload(bytes) => content::add_payload(state, bytes, now),
-        Request::CreateContent(spec) => content::create(state, spec, now),
-        Request::UpdateContent { kind, content, version, labels, payload } => {
+        Request::AddPayload(bytes) => file_object::add_payload(state, bytes, now),
+        Request::CreateFileObject(spec) => file_object::create(state, spec, now),
+        Request::UpdateFileObject { kind, file_object, version, labels, payload } => {
             let (mut changes, response) =
-                content::update(state, *kind, content, *version, labels.as_ref(), *payload)?;
-            content::mark_rotation(state, &mut changes);
-            changes.extend(content::keep_updates_paused(state, &changes, now)?);
+                file_object::update(state, *kind, file_object, *version, labels.as_ref(), *payload)?;
+            file_object::mark_rotation(state, &mut changes);
+            changes.extend(file_object::keep_updates_paused(state, &changes, now)?);
             Ok((changes, response))
         }
-        Request::RemoveContent { kind, content } => content::remove(state, *kind, content),
+        Request::RemoveFileObject { kind, file_object } => file_object::remove(state, *kind, file_object),
         Request::UpdateNode(update) => node::update(state, update),
         Request::RemoveNode { node, force } => node::remove(state, node, *force),
         Request::RotateToken { role, secret } => cluster::rotate_token(state, *role, secret),

@@ -4,7 +4,7 @@ use super::{ClusterInit, Rejection, Request, RequestOptions, RequestResult, admi
 use crate::ids::PayloadId;
 use crate::level;
 use crate::model::{
-    Availability, ContentKind, ContentSpec, DeclaredSet, Description, JoinTokens, local_name,
+    Availability, DeclaredSet, Description, FileObjectKind, FileObjectSpec, JoinTokens, local_name,
 };
 use crate::model::{NetworkSpec, RedactedBytes, SecretString, Settings};
 use crate::reconcile::backups::Destination;
@@ -61,10 +61,10 @@ impl EmptyCluster {
     ///
     /// # Errors
     /// If the name is invalid.
-    pub fn add_content(&mut self, kind: ContentKind, name: &str) -> Result<(), Rejection> {
+    pub fn add_file_object(&mut self, kind: FileObjectKind, name: &str) -> Result<(), Rejection> {
         // The real data is unknown. This placeholder is also valid where a route needs an htpasswd file.
         let payload = self.add_payload(RedactedBytes(b"external:{SHA}".as_slice().into()))?;
-        self.submit(&Request::CreateContent(ContentSpec {
+        self.submit(&Request::CreateFileObject(FileObjectSpec {
             kind,
             name: name.into(),
             payload,
@@ -100,7 +100,10 @@ impl EmptyCluster {
         // The real cluster's nodes and secrets are unknown, so drop the backup destinations and credentials that depend
         // on them.
         for backup in set.backups.values_mut() {
-            if !set.contents.iter().any(|it| it.kind == ContentKind::Secret && it.name == backup.credentials)
+            if !set
+                .file_objects
+                .iter()
+                .any(|it| it.kind == FileObjectKind::Secret && it.name == backup.credentials)
             {
                 backup.credentials.clear();
                 backup.destinations.clear();

@@ -2,7 +2,7 @@
 //! clients would reveal whether another client uploaded the same bytes. Clients other than cluster admins can therefore
 //! reference only their own uploads.
 
-use super::{AdmissionResult, Rejection, Request, content};
+use super::{AdmissionResult, Rejection, Request, file_object};
 use crate::ids::PayloadId;
 use crate::model::RedactedBytes;
 use crate::rules::access::Caller;
@@ -11,7 +11,7 @@ use crate::time::Timestamp;
 
 /// Stores secret or config data uploaded by a caller who is not a cluster admin. Idempotent.
 pub(super) fn add(state: &State, caller: &Caller, bytes: &RedactedBytes, now: Timestamp) -> AdmissionResult {
-    content::add_payload_for_uploader(state, uploader(caller), bytes, now)
+    file_object::add_payload_for_uploader(state, uploader(caller), bytes, now)
 }
 
 /// Checks that the caller uploaded all secret, config and credential data that a request references. Cluster admins are
@@ -27,9 +27,9 @@ pub(super) fn check_uploaded_by_caller(
         Request::By { request, .. } | Request::WithOptions { request, .. } => {
             return check_uploaded_by_caller(state, caller, request);
         }
-        Request::CreateContent(spec) => is_own(spec.payload),
-        Request::UpdateContent { payload, .. } => payload.is_none_or(is_own),
-        Request::ApplySet(set) => set.contents.iter().all(|spec| is_own(spec.payload)),
+        Request::CreateFileObject(spec) => is_own(spec.payload),
+        Request::UpdateFileObject { payload, .. } => payload.is_none_or(is_own),
+        Request::ApplySet(set) => set.file_objects.iter().all(|spec| is_own(spec.payload)),
         _ => true,
     };
     if owns_all_payloads || caller.is_cluster_admin() {

@@ -144,7 +144,7 @@ fn check_hook(hook_name: &str, hook: &LifecycleHook) -> Result<(), Rejection> {
 
 fn check_variables(spec: &ContainerSpec) -> Result<(), Rejection> {
     let mut resolved: Vec<&str> = spec.options.field_env.keys().map(String::as_str).collect();
-    for (kind, file) in spec.options.content_files().filter(|(_, file)| file.as_env) {
+    for (kind, file) in spec.options.file_references().filter(|(_, file)| file.as_env) {
         if file.on_change != OnChange::Restart {
             let name = sanitize_for_display(&file.name);
             return invalid(format!(
@@ -173,7 +173,7 @@ fn check_variable_name(name: &str) -> Result<(), Rejection> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::{ContentFile, HttpProbe, RuntimeOptions, TaskField};
+    use crate::model::{FileReference, HttpProbe, RuntimeOptions, TaskField};
 
     #[test]
     fn invalid_options_are_rejected_and_none_reaches_an_old_worker() {
@@ -181,8 +181,8 @@ mod tests {
         fn scratch(name: &str, size_bytes: u64) -> ScratchMount {
             ScratchMount { name: name.into(), target: "/s".into(), size_bytes, ..ScratchMount::default() }
         }
-        fn variable(on_change: OnChange) -> ContentFile {
-            ContentFile { name: "A".into(), as_env: true, on_change, ..ContentFile::default() }
+        fn variable(on_change: OnChange) -> FileReference {
+            FileReference { name: "A".into(), as_env: true, on_change, ..FileReference::default() }
         }
         fn request(header: &str) -> LifecycleHook {
             let request = HttpProbe { path: "/".into(), port: 80, tls: false, headers: vec![header.into()] };

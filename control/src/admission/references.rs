@@ -2,7 +2,7 @@
 
 use super::Rejection;
 use super::validate::invalid;
-use crate::ids::{ContentId, PayloadId};
+use crate::ids::{FileObjectId, PayloadId};
 use crate::model::{
     BackupSpec, DEFAULT_NAMESPACE, DeclaredSet, Mount, QualifiedName, ServiceSpec, local_name, namespace_of,
 };
@@ -61,15 +61,20 @@ pub(super) fn qualify_spec(state: &State, spec: &mut ServiceSpec) -> Result<(), 
             }
         }
         // Secret and config IDs are guessable, so treat an ID from another namespace as if the object had been removed.
-        for (kind, file) in container.options.content_files_mut() {
+        for (kind, file) in container.options.file_references_mut() {
             file.name = resolve_in_namespace(namespace, kind.word(), &file.name)?;
-            if state.content(file.content).is_some_and(|content| namespace_of(&content.name) != namespace) {
-                let id: ContentId = take(&mut file.content);
+            if state
+                .file_object(file.file_object)
+                .is_some_and(|file_object| namespace_of(&file_object.name) != namespace)
+            {
+                let id: FileObjectId = take(&mut file.file_object);
                 if file.name.is_empty() {
                     return Err(Rejection::NotFound(format!("no such {kind}: {id}")));
                 }
             }
-            let version = state.content(file.content).and_then(|content| content.versions.get(&file.version));
+            let version = state
+                .file_object(file.file_object)
+                .and_then(|file_object| file_object.versions.get(&file.version));
             if file.payload != PayloadId::default()
                 && version.is_none_or(|version| version.payload != file.payload)
                 && !own_payloads
@@ -108,8 +113,8 @@ pub(super) fn qualify_set(state: &State, set: &DeclaredSet) -> Result<DeclaredSe
     for network in &mut set.networks {
         network.name = resolve_in_namespace(namespace, "network", &network.name)?;
     }
-    for content in &mut set.contents {
-        content.name = resolve_in_namespace(namespace, content.kind.word(), &content.name)?;
+    for file_object in &mut set.file_objects {
+        file_object.name = resolve_in_namespace(namespace, file_object.kind.word(), &file_object.name)?;
     }
     for service in &mut set.services {
         service.spec.name = resolve_in_namespace(namespace, "service", &service.spec.name)?;

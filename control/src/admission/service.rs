@@ -1,8 +1,8 @@
 //! Requests about services.
 
 use super::{
-    AdmissionResult, Rejection, RequestResult, api_socket, content, dependencies, find_service, http, names,
-    no_cluster_error, out_of_sequence,
+    AdmissionResult, Rejection, RequestResult, api_socket, dependencies, file_object, find_service, http,
+    names, no_cluster_error, out_of_sequence,
 };
 use super::{addresses, attachment, cron, references, stop, validate};
 use crate::ids::ServiceId;
@@ -206,7 +206,7 @@ pub(super) fn complete_spec(
     }
     let TaskSpec { networks, addresses, .. } = task;
     addresses.retain(|network, _| networks.contains(network));
-    content::resolve_files(state, &mut spec)?;
+    file_object::resolve_files(state, &mut spec)?;
     api_socket::assign_api_sockets(state, &mut spec, before)?;
     crate::reconcile::namespaces::apply_defaults(state, &mut spec, before);
     super::strategy::validate_with_defaults(state, &mut spec, before)?;

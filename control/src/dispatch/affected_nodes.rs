@@ -4,7 +4,7 @@
 use crate::dispatch::assignment::pods::version_following_tags;
 use crate::dispatch::assignment::{RouteFiles, gateway_settings, has_strict_env};
 use crate::ids::{NodeId, ServiceId};
-use crate::model::{Content, ContentKind, Health, HttpReference, Mode, Node, Observed, Role, Task};
+use crate::model::{FileObject, FileObjectKind, Health, HttpReference, Mode, Node, Observed, Role, Task};
 use crate::rules::http::{has_gateway, ui, webhooks};
 use crate::state::{Owner, State};
 use crate::util::diff::before_and_after;
@@ -112,7 +112,7 @@ pub fn affected_between(before: &State, after: &State) -> AffectedNodes {
     if !before.shares_nodes_with(after) || !before.service_map().ptr_eq(after.service_map()) {
         nodes.extend(moves.flatten());
     }
-    for change in before.content_map().diff(after.content_map()) {
+    for change in before.file_object_map().diff(after.file_object_map()) {
         let (old, new) = before_and_after(change);
         if shared_version(before, old) != shared_version(after, new) {
             return AffectedNodes::All;
@@ -148,12 +148,12 @@ pub fn affected_between(before: &State, after: &State) -> AffectedNodes {
 }
 
 /// The version of a registry credential, a certificate or a route's file, which any node may need.
-fn shared_version(state: &State, content: Option<&Arc<Content>>) -> Option<u64> {
-    let content = content?;
-    let is_shared = content.kind == ContentKind::Credential
-        || content.is_certificate()
-        || state.has_http_reference(&HttpReference::File(content.kind, content.name.clone()));
-    is_shared.then_some(content.meta.version)
+fn shared_version(state: &State, file_object: Option<&Arc<FileObject>>) -> Option<u64> {
+    let file_object = file_object?;
+    let is_shared = file_object.kind == FileObjectKind::Credential
+        || file_object.is_certificate()
+        || state.has_http_reference(&HttpReference::File(file_object.kind, file_object.name.clone()));
+    is_shared.then_some(file_object.meta.version)
 }
 
 /// Nodes are notified immediately only if a service has at most this many newly scheduled tasks.

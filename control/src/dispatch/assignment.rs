@@ -8,8 +8,8 @@ pub use volumes::TaskStorage;
 
 use crate::ids::{NetworkId, NodeId, PayloadId, ServiceId, TaskId};
 use crate::model::{
-    ContentKind, Desired, EnvVar, GatewaySettings, Health, HttpReference, Network, Observed, ResourceClaims,
-    Slot, Task, TaskSpec, sibling,
+    Desired, EnvVar, FileObjectKind, GatewaySettings, Health, HttpReference, Network, Observed,
+    ResourceClaims, Slot, Task, TaskSpec, sibling,
 };
 use crate::rules::http::{has_gateway, webhooks};
 use crate::rules::images;
@@ -73,13 +73,15 @@ impl RouteFiles {
         };
         for reference in state.http_references() {
             let HttpReference::File(kind, name) = reference else { continue };
-            let into = if *kind == ContentKind::Secret {
+            let into = if *kind == FileObjectKind::Secret {
                 &mut files.password_files
             } else {
                 &mut files.maintenance_pages
             };
             into.extend(
-                state.content_by_name(*kind, name).map(|it| (name.clone(), it.current_version().1.payload)),
+                state
+                    .file_object_by_name(*kind, name)
+                    .map(|it| (name.clone(), it.current_version().1.payload)),
             );
         }
         files
@@ -414,8 +416,10 @@ fn gateway_certificates(state: &State, node: NodeId) -> BTreeSet<PayloadId> {
 
 /// The credentials for registries, by their namespace and the registry's host.
 fn registry_credentials(state: &State) -> BTreeMap<&str, PayloadId> {
-    let credentials = state.contents_by_kind(ContentKind::Credential);
-    credentials.map(|content| (content.name.as_str(), content.current_version().1.payload)).collect()
+    let credentials = state.file_objects_by_kind(FileObjectKind::Credential);
+    credentials
+        .map(|file_object| (file_object.name.as_str(), file_object.current_version().1.payload))
+        .collect()
 }
 
 /// The credentials with which a live task's image is pulled, if there are any for its registry.
@@ -432,7 +436,7 @@ fn other_credentials(state: &State, task: &Task) -> BTreeMap<String, PayloadId> 
     let other_containers = task.spec.containers.iter().skip(1).filter(|_| task.is_live());
     let credentials = other_containers.filter_map(|container| {
         let name = sibling(&task.service_name, images::registry_host(&container.image));
-        let credential = state.content_by_name(ContentKind::Credential, &name)?;
+        let credential = state.file_object_by_name(FileObjectKind::Credential, &name)?;
         Some((container.name.clone(), credential.current_version().1.payload))
     });
     credentials.collect()
@@ -475,7 +479,7 @@ mod tests {
 
     #[test]
     fn every_node_gets_the_certificates_and_no_other_secret() {
-        use crate::admission::{ContentSpec, Request, RequestResult};
+        use crate::admission::{FileObjectSpec, Request, RequestResult};
         use crate::model::{CERTIFICATE_LABEL, RedactedBytes};
         let mut testbed = Testbed::new();
         let nodes = [testbed.node("n1", 64), testbed.node("n2", 64)];
@@ -484,15 +488,15 @@ mod tests {
             let added = testbed.submit(&Request::AddPayload(RedactedBytes(name.as_bytes().into())));
             let Ok(RequestResult::Payload(payload)) = added else { panic!("{added:?}") };
             let labels = label.map(|label| (label.to_owned(), String::new())).into_iter().collect();
-            let spec = ContentSpec {
-                kind: ContentKind::Secret,
+            let spec = FileObjectSpec {
+                kind: FileObjectKind::Secret,
                 name: name.into(),
                 labels,
                 payload,
-                ..ContentSpec::default()
+                ..FileObjectSpec::default()
             };
             let before = testbed.state.clone();
-            testbed.submit(&Request::CreateContent(spec)).expect("a secret");
+            testbed.submit(&Request::CreateFileObject(spec)).expect("a secret");
             (payload, crate::dispatch::affected_nodes::affected_between(&before, &testbed.state))
         };
         let (_, few) = secret("password", None);

@@ -148,7 +148,7 @@ impl ControlLoop {
             reaper::prune_task_history(builder, service);
         }
         rollout::judge::record_release_outcomes(builder);
-        reaper::remove_abandoned_contents(builder);
+        reaper::remove_abandoned_file_objects(builder);
         reaper::remove_abandoned_networks(builder);
         gateways::reconcile_addresses(builder);
         payloads::collect_unused(builder);

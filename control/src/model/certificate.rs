@@ -1,6 +1,6 @@
 //! Certificates that the cluster obtains automatically, one per host, from an ACME CA (RFC 8555).
 
-use crate::ids::{ContentId, PayloadId};
+use crate::ids::{FileObjectId, PayloadId};
 use crate::time::Timestamp;
 use std::time::Duration;
 
@@ -36,7 +36,7 @@ declare! {
         /// The index of the log entry that last changed this record.
         pub version: u64,
         /// The secret that holds the certificate, once there is one.
-        pub secret: Option<ContentId>,
+        pub secret: Option<FileObjectId>,
         /// When the certificate was issued; zero if there is no certificate yet.
         pub issued_at: Timestamp [wire issued_at_ms],
         /// When the certificate expires; zero if there is no certificate yet.

@@ -89,7 +89,7 @@ impl TaskSpec {
 
     /// The payloads of the task's secrets and configs.
     pub fn payload_ids(&self) -> impl Iterator<Item = PayloadId> {
-        let files = self.containers.iter().flat_map(|container| container.options.content_files());
+        let files = self.containers.iter().flat_map(|container| container.options.file_references());
         files.map(|(_, file)| file.payload)
     }
 

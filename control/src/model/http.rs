@@ -1,6 +1,6 @@
 //! Native HTTP routes, and the cluster's settings for all routes.
 
-use super::{ContentKind, ServiceSpec, sibling};
+use super::{FileObjectKind, ServiceSpec, sibling};
 use crate::util::csv;
 use rswarm_routes::{
     ForwardAuth, LabelSettings, Middleware, Protocol, Route, Rule, address, labels, options,
@@ -71,7 +71,7 @@ pub enum HttpReference {
         in_labels: bool,
     },
     /// A secret with passwords, or a config with a maintenance page.
-    File(ContentKind, String),
+    File(FileObjectKind, String),
 }
 
 /// The error for an invalid route.
@@ -110,11 +110,11 @@ impl HttpRoute {
     }
 
     /// The secret or config that an option names.
-    pub fn referenced_content(option: &str) -> Option<(ContentKind, &str)> {
+    pub fn referenced_file_object(option: &str) -> Option<(FileObjectKind, &str)> {
         match options::split(option) {
-            ("basic-auth", secret) => Some((ContentKind::Secret, secret)),
+            ("basic-auth", secret) => Some((FileObjectKind::Secret, secret)),
             ("maintenance", config) if !["", "true", "false"].contains(&config) => {
-                Some((ContentKind::Config, config))
+                Some((FileObjectKind::Config, config))
             }
             _ => None,
         }
@@ -149,7 +149,7 @@ impl ServiceSpec {
                 name: sibling(&self.name, &auth_host(url)?),
                 in_labels: false,
             }),
-            _ => HttpRoute::referenced_content(option)
+            _ => HttpRoute::referenced_file_object(option)
                 .map(|(kind, name)| HttpReference::File(kind, sibling(&self.name, name))),
         });
         let all_labels = self.task.containers.iter().map(|it| &it.labels).chain([&self.labels]);

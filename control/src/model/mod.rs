@@ -13,11 +13,11 @@ mod cluster_volume;
 mod constraint;
 mod container;
 mod container_group;
-mod content;
 mod cron;
 mod declaration;
 mod dependency;
 mod endpoint;
+mod file_object;
 mod generic;
 mod health;
 pub(crate) mod history;
@@ -82,15 +82,16 @@ pub use container::{
 };
 pub use container::{OnNodeLoss, RestartPolicy, TaskResources, TaskSpec};
 pub use container_group::*;
-pub use content::{
-    CERTIFICATE_LABEL, Content, ContentFile, ContentKind, ContentVersion, OnChange, Payload, RedactedBytes,
-};
 pub use cron::{CronJob, CronRun, CronRunState, CronSpec, Overlap};
 pub use declaration::{
     ComposeProject, Declaration, ONE_OFF_SERVICE_LABEL, ONE_OFF_STACK_LABEL, STACK_LABEL, stack_label,
 };
 pub use dependency::{Condition, Dependencies, dependency_order, find_cycle_through};
 pub use endpoint::{Endpoint, EndpointMode, EndpointSpec, PortMode, PortSpec, Protocol, PublishedPort};
+pub use file_object::{
+    CERTIFICATE_LABEL, FileObject, FileObjectKind, FileObjectVersion, FileReference, OnChange, Payload,
+    RedactedBytes,
+};
 pub use generic::{
     GenericResource, GenericResourceRequest, GenericResources, ParseGenericResourceError, ResourceClaims,
     format_generic_resources, parse_node_resources,
@@ -126,7 +127,7 @@ pub use rswarm_routes::{AddressBlock, GatewaySettings, LabelSettings};
 pub use schedule::Schedule;
 pub use scheduling::{PRIORITY_CRITICAL, PRIORITY_DEFAULT, PRIORITY_MAX, Scheduling};
 pub use service::{Mode, Rebalance, Revision, Service, ServiceSpec};
-pub use set::{ContentSpec, DeclaredService, DeclaredSet, Joined, NetworkSpec, Release};
+pub use set::{DeclaredService, DeclaredSet, FileObjectSpec, Joined, NetworkSpec, Release};
 pub use signal::signal_number;
 pub use source::Source;
 pub use spelling::Spelling;
@@ -151,8 +152,8 @@ macro_rules! each_declared {
     ($use:ident) => {
         $crate::each_declared! { $use:
             Acme Actor AffinityRule Allow RequestResult ApiSocket Availability Bounds CertificateOrder
-            ChallengeResponse Change Cluster Condition ContainerSpec Content ContentFile ContentKind ContentSpec
-            ContentVersion Declaration DeclaredService DeclaredSet Description Desired Device DnsConfig
+            ChallengeResponse Change Cluster Condition ContainerSpec FileObject FileReference FileObjectKind FileObjectSpec
+            FileObjectVersion Declaration DeclaredService DeclaredSet Description Desired Device DnsConfig
             Endpoint EndpointMode EndpointSpec EnvVar FailureAction PlacementStrategy Health HealthCheck HealthSpec
             HealthTest HostCertificate HttpProbe HttpRoute IoBound JoinTokens Joined LogDriver Meta Mode Mount
             Network NetworkSpec NewTask Node NodeCondition NodeStatus Observed OnChange OnNodeLoss OrderFailure Payload

@@ -1,6 +1,6 @@
 //! References to the objects of a stack. Releases store them as text, such as `service shop_web`.
 
-use super::{ContentKind, DeclaredSet, Release};
+use super::{DeclaredSet, FileObjectKind, Release};
 use std::fmt;
 
 named_enum! {
@@ -67,12 +67,12 @@ impl fmt::Display for ObjectRef<'_> {
     }
 }
 
-impl From<ContentKind> for ObjectKind {
-    fn from(kind: ContentKind) -> Self {
+impl From<FileObjectKind> for ObjectKind {
+    fn from(kind: FileObjectKind) -> Self {
         match kind {
-            ContentKind::Secret => Self::Secret,
-            ContentKind::Config => Self::Config,
-            ContentKind::Credential => Self::Credential,
+            FileObjectKind::Secret => Self::Secret,
+            FileObjectKind::Config => Self::Config,
+            FileObjectKind::Credential => Self::Credential,
         }
     }
 }
@@ -99,9 +99,10 @@ impl DeclaredSet {
             ObjectKind::CronJob => self.cron_jobs.contains_key(name),
             ObjectKind::Network => self.networks.iter().any(|network| network.name == name),
             ObjectKind::BackupPolicy => self.backups.contains_key(name),
-            ObjectKind::Secret | ObjectKind::Config | ObjectKind::Credential => {
-                self.contents.iter().any(|content| kind == content.kind.into() && content.name == name)
-            }
+            ObjectKind::Secret | ObjectKind::Config | ObjectKind::Credential => self
+                .file_objects
+                .iter()
+                .any(|file_object| kind == file_object.kind.into() && file_object.name == name),
         }
     }
 }

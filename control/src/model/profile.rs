@@ -1,7 +1,7 @@
 //! Container options: groups, names, capabilities, sysctls, devices, streams and logging.
 
 use super::{
-    ApiSocket, ContentFile, ContentKind, FieldFile, LifecycleHook, Readiness, ScratchMount, TaskField,
+    ApiSocket, FieldFile, FileObjectKind, FileReference, LifecycleHook, Readiness, ScratchMount, TaskField,
 };
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -55,9 +55,9 @@ declare! {
         /// Whether the container shares its node's System V IPC objects, message queues and `/dev/shm`.
         pub host_ipc: bool [level 7] [json "HostIPC"],
         /// Secrets as files in the container.
-        pub secrets: Vec<ContentFile> [level 6] [json "Secrets" by secret_files],
+        pub secrets: Vec<FileReference> [level 6] [json "Secrets" by secret_files],
         /// Configs as files in the container.
-        pub configs: Vec<ContentFile> [level 6] [json "Configs" by config_files],
+        pub configs: Vec<FileReference> [level 6] [json "Configs" by config_files],
         /// The destination of the container's output.
         pub log: LogDriver [json elsewhere],
         /// Whether this is a standalone container rather than part of a service. It joins attachable networks only.
@@ -129,15 +129,15 @@ impl RuntimeOptions {
     pub const UNCONFINED: &str = "unconfined";
 
     /// All secrets and configs, with their kinds.
-    pub fn content_files(&self) -> impl Iterator<Item = (ContentKind, &ContentFile)> {
-        let secrets = self.secrets.iter().map(|file| (ContentKind::Secret, file));
-        secrets.chain(self.configs.iter().map(|file| (ContentKind::Config, file)))
+    pub fn file_references(&self) -> impl Iterator<Item = (FileObjectKind, &FileReference)> {
+        let secrets = self.secrets.iter().map(|file| (FileObjectKind::Secret, file));
+        secrets.chain(self.configs.iter().map(|file| (FileObjectKind::Config, file)))
     }
 
     /// All secrets and configs, as mutable references.
-    pub fn content_files_mut(&mut self) -> impl Iterator<Item = (ContentKind, &mut ContentFile)> {
-        let secrets = self.secrets.iter_mut().map(|file| (ContentKind::Secret, file));
-        secrets.chain(self.configs.iter_mut().map(|file| (ContentKind::Config, file)))
+    pub fn file_references_mut(&mut self) -> impl Iterator<Item = (FileObjectKind, &mut FileReference)> {
+        let secrets = self.secrets.iter_mut().map(|file| (FileObjectKind::Secret, file));
+        secrets.chain(self.configs.iter_mut().map(|file| (FileObjectKind::Config, file)))
     }
 
     /// The container paths of `scratch`, `content_directories` and `field_files`, which are mounted in addition to the
@@ -154,7 +154,7 @@ impl RuntimeOptions {
 
     /// Whether a running container with these options can be updated in place to `other`.
     pub fn can_update_in_place_to(&self, other: &Self) -> bool {
-        let can_update = |old_files: &[ContentFile], new_files: &[ContentFile]| {
+        let can_update = |old_files: &[FileReference], new_files: &[FileReference]| {
             old_files.len() == new_files.len()
                 && old_files.iter().zip(new_files).all(|(this, that)| this.can_update_in_place_to(that))
         };

@@ -4,7 +4,7 @@ use super::{ContainerSpec, Declaration, Dependencies, Endpoint, EndpointMode, En
 use super::{
     PendingSpec, RestartCondition, Rollout, Scheduling, Spelling, TaskSpec, UpdateConfig, UpdateStatus,
 };
-use crate::ids::{ContentId, NetworkId, ServiceId, TaskId};
+use crate::ids::{FileObjectId, NetworkId, ServiceId, TaskId};
 use crate::time::Timestamp;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -255,9 +255,9 @@ impl ServiceSpec {
     }
 
     /// Whether a container of the service mounts this secret or config.
-    pub fn uses_content(&self, content: ContentId) -> bool {
-        let mut files = self.task.containers.iter().flat_map(|container| container.options.content_files());
-        files.any(|(_, file)| file.content == content)
+    pub fn uses_file_object(&self, file_object: FileObjectId) -> bool {
+        let mut files = self.task.containers.iter().flat_map(|container| container.options.file_references());
+        files.any(|(_, file)| file.file_object == file_object)
     }
 
     /// Whether two specs differ only in the [form in which a Docker client submitted them](Self::spelling).

@@ -1,6 +1,8 @@
 //! Apply sets (objects that are declared together), and the releases that record them.
 
-use super::{BackupSpec, ComposeProject, ContentKind, CronSpec, Labels, ReleaseOutcome, ServiceSpec, Subnet};
+use super::{
+    BackupSpec, ComposeProject, CronSpec, FileObjectKind, Labels, ReleaseOutcome, ServiceSpec, Subnet,
+};
 use crate::ids::PayloadId;
 use crate::time::Timestamp;
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,7 +19,7 @@ declare! {
         /// The networks. Existing ones are left unchanged, except for their labels and their isolation.
         pub networks: Vec<NetworkSpec>,
         /// The secrets and configs. Those that already exist get the declared data.
-        pub contents: Vec<ContentSpec>,
+        pub file_objects: Vec<FileObjectSpec>,
         /// The services.
         pub services: Vec<DeclaredService>,
         /// Whether to remove the owner's objects that this apply set does not declare. Volumes are never removed.
@@ -136,11 +138,11 @@ declare! {
     /// A secret, config or credential, as a user or an apply set declares it.
     #[derive(Clone, Debug, Default, PartialEq, Eq)]
     #[allow(missing_docs, reason = "the names and types are self-explanatory")]
-    pub struct ContentSpec [level 6] [wire CreateContentRequest] {
-        pub kind: ContentKind,
+    pub struct FileObjectSpec [level 6] [wire CreateFileObjectRequest] {
+        pub kind: FileObjectKind,
         pub name: String,
         pub labels: Labels,
-        /// See [`Content::template`](super::Content::template).
+        /// See [`FileObject::template`](super::FileObject::template).
         pub template: bool,
         /// The payload, which must have been added before.
         pub payload: PayloadId,
@@ -177,9 +179,9 @@ declare! {
         /// value is its revision before adoption.
         pub adopted: BTreeMap<String, u64> [level 7],
         /// The secrets and configs that this release adopted into the stack, as they were before adoption.
-        pub adopted_contents: Vec<ContentSpec> [level 7],
+        pub adopted_file_objects: Vec<FileObjectSpec> [level 7],
         /// The manual updates of secrets and configs that this release overwrote or pruned.
-        pub overwritten_contents: Vec<ContentSpec> [level 7],
+        pub overwritten_file_objects: Vec<FileObjectSpec> [level 7],
         /// The [version](super::RevisionRecord::version) of each service. Those that the release does not inherit are
         /// copied from the state when it is added.
         pub versions: BTreeMap<String, u64> [level 8],
@@ -230,8 +232,12 @@ impl Release {
     pub fn payload_ids(&self) -> impl Iterator<Item = PayloadId> {
         let service_payloads = self.set.services.iter().flat_map(|service| service.spec.task.payload_ids());
         let manifest_payloads = self.manifests.iter().flat_map(|it| it.values.values().copied());
-        let contents =
-            self.set.contents.iter().chain(&self.adopted_contents).chain(&self.overwritten_contents);
-        service_payloads.chain(manifest_payloads).chain(contents.map(|content| content.payload))
+        let file_objects = self
+            .set
+            .file_objects
+            .iter()
+            .chain(&self.adopted_file_objects)
+            .chain(&self.overwritten_file_objects);
+        service_payloads.chain(manifest_payloads).chain(file_objects.map(|file_object| file_object.payload))
     }
 }

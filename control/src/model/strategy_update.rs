@@ -1,7 +1,7 @@
 //! Determines a service's canary and stable revision after a spec update. Admission validates the same decisions that
 //! `State::apply` carries out.
 
-use super::{CanaryConfig, ContentFile, Service, ServiceSpec, StableRevision, TaskSpec, UpdateState};
+use super::{CanaryConfig, FileReference, Service, ServiceSpec, StableRevision, TaskSpec, UpdateState};
 
 /// The feature level from which a spec is the stable revision as soon as an update starts to restore it.
 const RETURN_TO_STABLE_LEVEL: u32 = 8;
@@ -165,13 +165,13 @@ impl Service {
 
 impl TaskSpec {
     /// The secrets and configs of all containers.
-    pub fn content_files(&self) -> impl Iterator<Item = &ContentFile> {
-        self.containers.iter().flat_map(|it| it.options.content_files()).map(|(_, file)| file)
+    pub fn file_references(&self) -> impl Iterator<Item = &FileReference> {
+        self.containers.iter().flat_map(|it| it.options.file_references()).map(|(_, file)| file)
     }
 
     /// Finds this spec's reference to the same secret or config as `file`, preferring one with the same target.
-    pub(crate) fn matching_content_file(&self, file: &ContentFile) -> Option<&ContentFile> {
-        let matching_files = || self.content_files().filter(|it| it.content == file.content);
+    pub(crate) fn matching_file_reference(&self, file: &FileReference) -> Option<&FileReference> {
+        let matching_files = || self.file_references().filter(|it| it.file_object == file.file_object);
         matching_files().find(|it| it.target == file.target).or_else(|| matching_files().next())
     }
 }

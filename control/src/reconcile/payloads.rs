@@ -44,12 +44,12 @@ pub(crate) fn collect_unused(builder: &mut PlanBuilder) {
 
 fn collectable_payloads(state: &State) -> BTreeSet<PayloadId> {
     let mut collectable = BTreeSet::from_iter(state.payloads().map(|payload| payload.id));
-    for content in state.contents() {
-        collectable.remove(&content.current_version().1.payload);
+    for file_object in state.file_objects() {
+        collectable.remove(&file_object.current_version().1.payload);
     }
-    for content in state.contents() {
-        let (current, _) = content.current_version();
-        let others = content.versions.iter().filter(|(number, _)| **number != current);
+    for file_object in state.file_objects() {
+        let (current, _) = file_object.current_version();
+        let others = file_object.versions.iter().filter(|(number, _)| **number != current);
         collectable.extend(others.map(|(_, version)| version.payload));
     }
     collectable

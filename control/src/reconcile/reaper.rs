@@ -70,15 +70,18 @@ pub(crate) fn remove_abandoned_services(builder: &mut PlanBuilder) {
 }
 
 /// Removes the secrets and configs that were pruned with such a service, once nothing uses them.
-pub(crate) fn remove_abandoned_contents(builder: &mut PlanBuilder) {
-    let abandoned =
-        builder.select(State::content_map, |content| Declaration::is_abandoned(content.declaration.as_ref()));
-    let state = builder.state();
-    let unused = abandoned.iter().filter(|content| {
-        state.content_user(content.id).is_none() && state.backup_policy_using(content).is_none()
+pub(crate) fn remove_abandoned_file_objects(builder: &mut PlanBuilder) {
+    let abandoned = builder.select(State::file_object_map, |file_object| {
+        Declaration::is_abandoned(file_object.declaration.as_ref())
     });
-    let removals =
-        unused.map(|content| Change::RemoveContent { content: content.id, version: content.meta.version });
+    let state = builder.state();
+    let unused = abandoned.iter().filter(|file_object| {
+        state.file_object_user(file_object.id).is_none() && state.backup_policy_using(file_object).is_none()
+    });
+    let removals = unused.map(|file_object| Change::RemoveFileObject {
+        file_object: file_object.id,
+        version: file_object.meta.version,
+    });
     removals.collect::<Vec<_>>().into_iter().for_each(|removal| builder.propose(removal));
 }
 

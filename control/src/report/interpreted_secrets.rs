@@ -1,7 +1,7 @@
 //! The secrets that rswarm itself reads, such as the key of its CA. A request must not make one unusable, and `status`
 //! reports those that are. Certificates and htpasswd files have their own checks.
 
-use crate::model::{Content, ContentKind};
+use crate::model::{FileObject, FileObjectKind};
 use crate::reconcile::backups::{Credentials, Destination};
 use crate::rejection::Rejection;
 use crate::report::problems::{Kind, ObjectType, Problem, Severity, Subject};
@@ -50,7 +50,10 @@ pub fn check_changes(
     validate: Validator<'_>,
 ) -> Result<(), Rejection> {
     let is_relevant = |it: &Change| {
-        matches!(it, Change::CreateContent(_) | Change::UpdateContent { .. } | Change::SetSettings { .. })
+        matches!(
+            it,
+            Change::CreateFileObject(_) | Change::UpdateFileObject { .. } | Change::SetSettings { .. }
+        )
     };
     if !changes.iter().any(is_relevant) {
         return Ok(());
@@ -60,10 +63,10 @@ pub fn check_changes(
         transaction.apply(change).map_err(|stale| Rejection::Conflict(stale.to_string()))?;
     }
     // Invalid registry logins are reported but not rejected, because Kubernetes accepts any login in a pull secret.
-    for secret in transaction.state.contents_by_kind(ContentKind::Secret) {
+    for secret in transaction.state.file_objects_by_kind(FileObjectKind::Secret) {
         let Some(defect) = find_defect(&transaction.state, secret, validate) else { continue };
         let unchanged =
-            state.content(secret.id).filter(|it| it.current_version().0 == secret.current_version().0);
+            state.file_object(secret.id).filter(|it| it.current_version().0 == secret.current_version().0);
         if unchanged.and_then(|it| find_defect(state, it, validate)).as_ref() != Some(&defect) {
             return Err(Rejection::Invalid(defect.message));
         }
@@ -73,25 +76,25 @@ pub fn check_changes(
 
 /// Reports the unusable secrets and registry logins.
 pub fn problems(state: &State, validate: Validator<'_>) -> Vec<Problem> {
-    let problem = |content: &Content| {
-        let SecretDefect { kind, message, fix } = find_defect(state, content, validate)?;
-        let subject = Subject::Other(ObjectType::Secret, content.name.clone());
+    let problem = |file_object: &FileObject| {
+        let SecretDefect { kind, message, fix } = find_defect(state, file_object, validate)?;
+        let subject = Subject::Other(ObjectType::Secret, file_object.name.clone());
         Some(Problem { severity: Severity::Degraded, kind, subject, since: None, message, command: fix })
     };
-    state.contents().filter_map(|content| problem(content)).collect()
+    state.file_objects().filter_map(|file_object| problem(file_object)).collect()
 }
 
-fn find_defect(state: &State, content: &Content, validate: Validator<'_>) -> Option<SecretDefect> {
-    let Content { kind, name, labels, .. } = content;
-    let bytes: &[u8] = &state.payload(content.current_version().1.payload)?.bytes.0;
+fn find_defect(state: &State, file_object: &FileObject, validate: Validator<'_>) -> Option<SecretDefect> {
+    let FileObject { kind, name, labels, .. } = file_object;
+    let bytes: &[u8] = &state.payload(file_object.current_version().1.payload)?.bytes.0;
     let defect = |problem, purpose: &str, verb: &str, result: Result<(), String>| {
         let reason = result.err()?;
         let message = format!("{kind} {name} is not usable as {purpose}: {reason}");
         Some(SecretDefect { kind: problem, message, fix: format!("rswarm {verb} {name}") })
     };
     match kind {
-        ContentKind::Config => return None,
-        ContentKind::Credential => {
+        FileObjectKind::Config => return None,
+        FileObjectKind::Credential => {
             return defect(
                 Kind::Rejected,
                 "a registry login",
@@ -99,7 +102,7 @@ fn find_defect(state: &State, content: &Content, validate: Validator<'_>) -> Opt
                 validate(Format::RegistryLogin, bytes),
             );
         }
-        ContentKind::Secret => {}
+        FileObjectKind::Secret => {}
     }
     // Suggest `secret rm` for the secrets that the cluster generates, because it recreates them after removal.
     if name == INTERNAL_CA_SECRET {
@@ -151,7 +154,7 @@ fn check_backup_credentials(bytes: &[u8], destinations: &[String], volume: &str)
 mod tests {
     use super::*;
     use crate::admission::{Request, admit};
-    use crate::model::{BackupPolicy, BackupSpec, ContentSpec, Labels};
+    use crate::model::{BackupPolicy, BackupSpec, FileObjectSpec, Labels};
     use crate::testing::{Testbed, testbed};
 
     fn validate(_: Format, bytes: &[u8]) -> Result<(), String> {
@@ -161,16 +164,21 @@ mod tests {
     fn create(testbed: &mut Testbed, name: &str, label: &str, data: &str) {
         let payload = testbed.payload(data.as_bytes());
         let labels = [(label.into(), "x".into())].into();
-        let spec =
-            ContentSpec { kind: ContentKind::Secret, name: name.into(), labels, template: false, payload };
-        testbed.submit(&Request::CreateContent(spec)).unwrap();
+        let spec = FileObjectSpec {
+            kind: FileObjectKind::Secret,
+            name: name.into(),
+            labels,
+            template: false,
+            payload,
+        };
+        testbed.submit(&Request::CreateFileObject(spec)).unwrap();
     }
 
     fn update(testbed: &mut Testbed, name: &str, labels: Option<Labels>, data: Option<&str>) -> Request {
         let payload = data.map(|it| testbed.payload(it.as_bytes()));
-        Request::UpdateContent {
-            kind: ContentKind::Secret,
-            content: name.into(),
+        Request::UpdateFileObject {
+            kind: FileObjectKind::Secret,
+            file_object: name.into(),
             version: None,
             labels,
             payload,

@@ -197,7 +197,7 @@ mod tests {
                 origin: "compose.yaml".into(),
                 networks: Vec::new(),
                 services: vec![service],
-                contents: Vec::new(),
+                file_objects: Vec::new(),
                 prune: true,
                 ..Default::default()
             };

@@ -2,7 +2,7 @@
 
 use crate::ids::{NetworkId, NodeId, ServiceId, TaskId};
 use crate::model::{
-    Content, ContentKind, CronJob, Network, Node, Observed, QualifiedName, Service, Task, local_name,
+    CronJob, FileObject, FileObjectKind, Network, Node, Observed, QualifiedName, Service, Task, local_name,
     namespace_of, same_namespace, sibling,
 };
 use crate::rejection::Rejection;
@@ -82,12 +82,18 @@ fn find_network_among<'a, N: Clone + Deref<Target = Network> + 'a>(
 }
 
 /// The secret, config or credential that `text` names.
-pub fn find_content(state: &State, kind: ContentKind, text: &str) -> Result<Arc<Content>, Rejection> {
-    let candidates = state.contents_by_kind(kind);
+pub fn find_file_object(
+    state: &State,
+    kind: FileObjectKind,
+    text: &str,
+) -> Result<Arc<FileObject>, Rejection> {
+    let candidates = state.file_objects_by_kind(kind);
     find(
         kind.word(),
         text,
-        candidates.map(|content| (content.id.to_string(), content.name.clone(), content)).collect(),
+        candidates
+            .map(|file_object| (file_object.id.to_string(), file_object.name.clone(), file_object))
+            .collect(),
     )
 }
 

@@ -2,7 +2,7 @@
 
 use super::{Change, State};
 use crate::ids::NodeId;
-use crate::model::{BackupPolicy, BackupRun, Content, ContentKind};
+use crate::model::{BackupPolicy, BackupRun, FileObject, FileObjectKind};
 use imbl::OrdMap;
 use std::sync::Arc;
 
@@ -31,9 +31,9 @@ impl State {
     }
 
     /// A policy whose credentials are in this secret.
-    pub(crate) fn backup_policy_using(&self, content: &Content) -> Option<&Arc<BackupPolicy>> {
+    pub(crate) fn backup_policy_using(&self, file_object: &FileObject) -> Option<&Arc<BackupPolicy>> {
         self.backup_policies()
-            .find(|it| content.kind == ContentKind::Secret && it.spec.credentials == content.name)
+            .find(|it| file_object.kind == FileObjectKind::Secret && it.spec.credentials == file_object.name)
     }
 
     /// The node on which a backup keeps the tasks of this volume stopped.

@@ -2,20 +2,20 @@
 
 use super::RequestResult;
 use super::{Object, RequestId};
-use crate::ids::{ContentId, NetworkId, NodeId, PayloadId, RaftId, ServiceId, TaskId};
+use crate::ids::{FileObjectId, NetworkId, NodeId, PayloadId, RaftId, ServiceId, TaskId};
 use crate::model::{Account, AuditRecord, Namespace};
 use crate::model::{
     Availability, Cluster, Declaration, Description, Desired, Endpoint, Health, HostCertificate, JoinTokens,
     Labels, ResourceClaims, Rotation, Taint,
 };
 use crate::model::{BackupPolicy, PendingReason, PendingSpec, ReleaseOutcome, TaskReason};
-use crate::model::{
-    Content, Network, Node, NodeStatus, Observed, Payload, Release, Role, Service, ServiceSpec, Settings,
-    Slot, Task,
-};
 use crate::model::{CronRun, CronRunState, CronSpec};
 use crate::model::{
     DiskCounter, NodeCondition, Rebalance, Subnet, UpdateState, UpdateStatus, Volume, VolumeReport,
+};
+use crate::model::{
+    FileObject, Network, Node, NodeStatus, Observed, Payload, Release, Role, Service, ServiceSpec, Settings,
+    Slot, Task,
 };
 use crate::time::{Timestamp, WallTime};
 use std::net::Ipv4Addr;
@@ -256,17 +256,17 @@ declare! {
         AddPayload(payload: Box<Payload>) [level 6],
         /// Creates a secret, config or credential. It must have the next object number, its name must be free, and its
         /// payload must already exist.
-        CreateContent(content: Box<Content>) [level 6],
+        CreateFileObject(file_object: Box<FileObject>) [level 6],
         /// Updates the labels of a secret, config or credential, and adds a version if there is a new payload.
-        UpdateContent {
-            content: ContentId,
+        UpdateFileObject {
+            file_object: FileObjectId,
             version: u64,
             labels: Labels,
             payload: Option<PayloadId>,
             is_rotation: bool [level 8],
         } [level 6],
         /// Removes a secret, config or credential that no service uses.
-        RemoveContent { content: ContentId, version: u64 } [level 6],
+        RemoveFileObject { file_object: FileObjectId, version: u64 } [level 6],
         /// Garbage-collects unused versions of secrets, configs and credentials, and uploaded data that has stayed
         /// unreferenced for too long.
         DropPayloads [level 6],
@@ -335,8 +335,8 @@ impl Change {
                     | Self::SetAutoscale { version: Some(version), .. }
                     | Self::SetReplicas { version: Some(version), .. }
                     | Self::PutCronJob { version, .. }
-                    | Self::UpdateContent { version, .. }
-                    | Self::RemoveContent { version, .. }
+                    | Self::UpdateFileObject { version, .. }
+                    | Self::RemoveFileObject { version, .. }
                     | Self::UpdateNetwork { version, .. }
                     | Self::ShareNetwork { version, .. }
                     | Self::SetVolume { version, .. }
@@ -366,7 +366,7 @@ impl Change {
                 | Self::ReplaceDefaultNetwork(_)
                 | Self::CreateTask(_)
                 | Self::AddPayload(_)
-                | Self::CreateContent(_)
+                | Self::CreateFileObject(_)
         )
     }
 
@@ -382,7 +382,9 @@ impl Change {
             | Self::SetPending { service, .. }
             | Self::RemoveService { service, .. } => Some(service.0),
             Self::UpdateNetwork { network, .. } | Self::ShareNetwork { network, .. } => Some(network.0),
-            Self::UpdateContent { content, .. } | Self::RemoveContent { content, .. } => Some(content.0),
+            Self::UpdateFileObject { file_object, .. } | Self::RemoveFileObject { file_object, .. } => {
+                Some(file_object.0)
+            }
             Self::SetTokens { .. }
             | Self::SetUnlockKey { .. }
             | Self::SetSettings { .. }

@@ -6,9 +6,9 @@
 mod schedules;
 mod syncs;
 
-use crate::ids::{ContentId, NetworkId, NodeId, ServiceId, TaskId};
+use crate::ids::{FileObjectId, NetworkId, NodeId, ServiceId, TaskId};
 use crate::level;
-use crate::model::{Content, ContentKind, Desired, Health, Node, Observed, Service, Task, UpdateState};
+use crate::model::{Desired, FileObject, FileObjectKind, Health, Node, Observed, Service, Task, UpdateState};
 use crate::state::{ApplyResult, Object, State};
 use crate::time::Timestamp;
 use std::collections::BTreeSet;
@@ -46,7 +46,7 @@ pub enum Subject {
     /// A network.
     Network(NetworkId),
     /// A secret, a config or a credential.
-    Content { id: ContentId, kind: ContentKind },
+    FileObject { id: FileObjectId, kind: FileObjectKind },
     /// A cron job, identified by [`Event::name`].
     CronJob,
     /// The backups of the cluster, or of the volume identified by [`Event::name`].
@@ -115,7 +115,7 @@ impl Event {
             (Subject::Node(_), _) => "node",
             (Subject::Service(_), _) => "service",
             (Subject::Network(_), _) => "network",
-            (Subject::Content { kind, .. }, _) => kind.word(),
+            (Subject::FileObject { kind, .. }, _) => kind.word(),
             (
                 Subject::Task { .. },
                 Action::Create
@@ -176,19 +176,20 @@ pub(crate) fn events_between(
                 }
                 _ => {}
             },
-            Object::Content(id) => {
-                let old = before.content(id);
-                let new = after.content(id);
-                let visible = |content: &Content| (content.current_version().0, content.labels.clone());
+            Object::FileObject(id) => {
+                let old = before.file_object(id);
+                let new = after.file_object(id);
+                let visible =
+                    |file_object: &FileObject| (file_object.current_version().0, file_object.labels.clone());
                 let action = match (old, new) {
                     (None, Some(_)) => Action::Create,
                     (Some(_), None) => Action::Remove,
                     (Some(old), Some(new)) if visible(old) != visible(new) => Action::Update,
                     _ => continue,
                 };
-                if let Some(content) = new.or(old) {
-                    let subject = Subject::Content { id, kind: content.kind };
-                    let name = &content.name;
+                if let Some(file_object) = new.or(old) {
+                    let subject = Subject::FileObject { id, kind: file_object.kind };
+                    let name = &file_object.name;
                     collector.add(subject, action, name, vec![]);
                 }
             }

@@ -1,7 +1,7 @@
 //! Puts objects into their tables, and keeps the indexes that are derived from them.
 
 use super::{Owner, State};
-use crate::model::{Content, Network, Observed, Service, Task};
+use crate::model::{FileObject, Network, Observed, Service, Task};
 use std::sync::Arc;
 
 impl State {
@@ -10,19 +10,19 @@ impl State {
         self.networks.insert(network.id, network);
     }
 
-    pub(super) fn put_content(&mut self, content: Arc<Content>) {
-        self.content_names.insert((content.kind, content.name.clone()), content.id);
-        self.store_content(content);
+    pub(super) fn put_file_object(&mut self, file_object: Arc<FileObject>) {
+        self.file_object_names.insert((file_object.kind, file_object.name.clone()), file_object.id);
+        self.store_file_object(file_object);
     }
 
     /// Replaces a secret, config or credential whose name is indexed.
-    pub(super) fn store_content(&mut self, content: Arc<Content>) {
-        if content.is_certificate() {
-            self.certificate_secrets.insert(content.id);
+    pub(super) fn store_file_object(&mut self, file_object: Arc<FileObject>) {
+        if file_object.is_certificate() {
+            self.certificate_secrets.insert(file_object.id);
         } else {
-            self.certificate_secrets.remove(&content.id);
+            self.certificate_secrets.remove(&file_object.id);
         }
-        self.contents.insert(content.id, content);
+        self.file_objects.insert(file_object.id, file_object);
     }
 
     pub(super) fn put_service(&mut self, service: Arc<Service>) {

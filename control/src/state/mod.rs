@@ -9,10 +9,10 @@ mod audit;
 mod backups;
 mod certificates;
 mod change;
-mod contents;
 mod cron;
 mod differences;
 pub mod events;
+mod file_objects;
 mod gateways;
 mod holds;
 mod indexes;
@@ -36,7 +36,7 @@ mod volumes;
 
 pub(crate) use apply::Transaction;
 pub use change::{Change, NewTask, Proposal, Report, Rollback};
-pub use contents::UNREFERENCED_PAYLOAD_TTL;
+pub use file_objects::UNREFERENCED_PAYLOAD_TTL;
 pub use requests::{ParseRequestIdError, REQUEST_RETENTION, RETAINED_REQUESTS_MAX, RequestCache, RequestId};
 pub use response::RequestResult;
 pub(crate) use service_features::ServiceFeature;
@@ -87,8 +87,8 @@ macro_rules! define {
             service_names: OrdMap<String, ServiceId>,
             service_features: OrdSet<(ServiceFeature, ServiceId)>,
             network_names: OrdMap<String, NetworkId>,
-            content_names: OrdMap<(ContentKind, String), ContentId>,
-            certificate_secrets: OrdSet<ContentId>,
+            file_object_names: OrdMap<(FileObjectKind, String), FileObjectId>,
+            certificate_secrets: OrdSet<FileObjectId>,
             addresses: OrdMap<(NetworkId, Ipv4Addr), Owner>,
             /// For each object that HTTP routes refer to, the number of services with such a route.
             http_references: OrdMap<crate::model::HttpReference, u32>,
@@ -158,7 +158,7 @@ pub enum Object {
     /// A network.
     Network(NetworkId),
     /// A secret, a config or a credential.
-    Content(ContentId),
+    FileObject(FileObjectId),
     /// A task.
     Task(TaskId),
 }
@@ -380,7 +380,7 @@ impl State {
             && self.nodes.ptr_eq(&other.nodes)
             && self.services.ptr_eq(&other.services)
             && self.networks.ptr_eq(&other.networks)
-            && self.contents.ptr_eq(&other.contents)
+            && self.file_objects.ptr_eq(&other.file_objects)
             && self.certificates.ptr_eq(&other.certificates)
             && self.namespaces.ptr_eq(&other.namespaces)
             && self.syncs.ptr_eq(&other.syncs)

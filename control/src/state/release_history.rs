@@ -192,9 +192,9 @@ fn declares_the_same(state: &State, one: &Release, other: &Release) -> bool {
     for (declared, counterpart) in set.services.iter_mut().zip(&other_set.services) {
         declared.spec.copy_data_from(&counterpart.spec, |file| file.version != 0);
     }
-    for (content, counterpart) in set.contents.iter_mut().zip(&other_set.contents) {
-        if state.has_same_data(content.payload, counterpart.payload) {
-            content.payload = counterpart.payload;
+    for (file_object, counterpart) in set.file_objects.iter_mut().zip(&other_set.file_objects) {
+        if state.has_same_data(file_object.payload, counterpart.payload) {
+            file_object.payload = counterpart.payload;
         }
     }
     set == other_set && one.manifests == other.manifests
@@ -204,7 +204,7 @@ fn declares_the_same(state: &State, one: &Release, other: &Release) -> bool {
 fn sorted_by_name(mut set: DeclaredSet) -> DeclaredSet {
     set.services.sort_by(|one, other| one.spec.name.cmp(&other.spec.name));
     set.networks.sort_by(|one, other| one.name.cmp(&other.name));
-    set.contents.sort_by(|one, other| (one.kind, &one.name).cmp(&(other.kind, &other.name)));
+    set.file_objects.sort_by(|one, other| (one.kind, &one.name).cmp(&(other.kind, &other.name)));
     set
 }
 

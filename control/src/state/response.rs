@@ -1,6 +1,6 @@
 //! Responses to requests, which the state stores for retries.
 
-use crate::ids::{ContentId, NetworkId, NodeId, PayloadId, ServiceId};
+use crate::ids::{FileObjectId, NetworkId, NodeId, PayloadId, ServiceId};
 
 declare! {
     /// The response to a request, valid once its changes are applied.
@@ -13,7 +13,7 @@ declare! {
         /// The network that was created or changed.
         Network(id: NetworkId),
         /// The secret, config or credential that was created or changed.
-        Content(id: ContentId) [level 6],
+        FileObject(id: FileObjectId) [level 6],
         /// The payload that was added, or already existed.
         Payload(id: PayloadId) [level 6],
         /// The node that was created or changed.

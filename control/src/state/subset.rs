@@ -26,12 +26,12 @@ impl State {
     /// The cluster, its nodes, and the objects with a name that `should_keep` accepts. Namespaces, certificates, events,
     /// accounts and audit records are left out, because their visibility follows other rules.
     pub(crate) fn filter_by_name(&self, should_keep: &dyn Fn(&str) -> bool) -> Snapshot {
-        let (contents, hidden): (Vec<_>, Vec<_>) =
-            self.contents().cloned().partition(|it| should_keep(&it.name));
+        let (file_objects, hidden): (Vec<_>, Vec<_>) =
+            self.file_objects().cloned().partition(|it| should_keep(&it.name));
         let mut hidden: BTreeSet<PayloadId> =
             hidden.iter().flat_map(|it| it.versions.values()).map(|version| version.payload).collect();
         // Payloads are deduplicated across namespaces, so keep every payload that a visible object uses.
-        for version in contents.iter().flat_map(|it| it.versions.values()) {
+        for version in file_objects.iter().flat_map(|it| it.versions.values()) {
             hidden.remove(&version.payload);
         }
         let manifests = self.manifests().filter(|it| match (it.namespace.as_str(), it.kind.as_str()) {
@@ -63,7 +63,7 @@ impl State {
             nodes: self.nodes().cloned().collect(),
             networks: self.networks().filter(|it| should_keep(&it.name)).cloned().collect(),
             payloads: self.payloads().filter(|it| !hidden.contains(&it.id)).cloned().collect(),
-            contents,
+            file_objects,
             manifests,
             certificates: Vec::new(),
             releases: self.releases().filter(|it| should_keep(&it.set.owner)).cloned().collect(),

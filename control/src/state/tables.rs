@@ -19,7 +19,7 @@ macro_rules! each_table {
             /// The payloads of all secrets, configs and credentials, and those that are not referenced yet, by id.
             payloads: PayloadId => Payload [record Payload] [key id] [restore Keep],
             /// All secrets, configs and credentials, by id.
-            contents: ContentId => Content [record Content] [put put_content] [restore Keep],
+            file_objects: FileObjectId => FileObject [record FileObject] [put put_file_object] [restore Keep],
             /// The TLS certificates that the cluster has ordered through ACME, by hostname.
             certificates: String => HostCertificate [record Certificate] [key host]
                 [restore Hold(Certificates)],

@@ -2,7 +2,7 @@ mod health;
 
 use super::*;
 use crate::model::TaskReason;
-use crate::model::{ContainerSpec, ContentFile, ResourceClaims, Slot};
+use crate::model::{ContainerSpec, FileReference, ResourceClaims, Slot};
 use expect_test::{Expect, expect};
 use std::sync::Arc;
 
@@ -275,7 +275,8 @@ fn new_limits_are_sent_once_and_again_to_tasks_of_an_earlier_daemon() {
 fn new_versions_of_files_are_sent_to_running_tasks() {
     let with = |payload: u64| {
         let mut task = started(task(1, Desired::Running));
-        let file = ContentFile { name: "app".into(), payload: PayloadId(payload), ..ContentFile::default() };
+        let file =
+            FileReference { name: "app".into(), payload: PayloadId(payload), ..FileReference::default() };
         Arc::make_mut(&mut task.spec).containers[0].options.configs.push(file);
         assigned([task])
     };

@@ -2,14 +2,14 @@
 //! or the placeholder and show nothing else of the text, which may be secret.
 
 use anyhow::{Context, Result, bail};
-use rswarm_control::model::ContentKind;
+use rswarm_control::model::FileObjectKind;
 
 /// Replaces each expression by its value.
 ///
 /// # Errors
 /// If an expression is unterminated or cannot be evaluated, or if the result exceeds the config size limit.
 pub fn render_template(text: &str, value: impl Fn(&str) -> Result<String>) -> Result<String> {
-    let max_bytes = ContentKind::Config.max_bytes();
+    let max_bytes = FileObjectKind::Config.max_bytes();
     let mut filled = String::with_capacity(text.len());
     let mut rest = text;
     while let Some((before, after)) = rest.split_once("{{") {

@@ -16,13 +16,13 @@ const CLOCK_SKEW_SECONDS: u64 = 60;
 pub fn load_all(state: &State) -> (Vec<ParsedCertificate>, Vec<(String, String)>) {
     let mut usable = Vec::new();
     let mut unusable = Vec::new();
-    for content in state.contents().filter(|content| content.is_certificate()) {
-        let Some(payload) = state.payload(content.current_version().1.payload) else { continue };
-        let is_renewed = content.labels.contains_key(ACME_LABEL);
+    for file_object in state.file_objects().filter(|file_object| file_object.is_certificate()) {
+        let Some(payload) = state.payload(file_object.current_version().1.payload) else { continue };
+        let is_renewed = file_object.labels.contains_key(ACME_LABEL);
         // Checking a key pair is slow, so skip the check for certificates whose key the cluster generated itself.
-        match parse(&content.name, &payload.bytes.0, is_renewed, !is_renewed) {
+        match parse(&file_object.name, &payload.bytes.0, is_renewed, !is_renewed) {
             Ok(certificate) => usable.push(certificate),
-            Err(error) => unusable.push((content.name.clone(), format!("{error:#}"))),
+            Err(error) => unusable.push((file_object.name.clone(), format!("{error:#}"))),
         }
     }
     (usable, unusable)

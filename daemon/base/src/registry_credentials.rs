@@ -2,7 +2,7 @@
 //! receive them with the tasks that need them.
 
 use rswarm_containers::image::{Credentials, RegistrySettings};
-use rswarm_control::model::{ContentKind, DEFAULT_NAMESPACE, qualify};
+use rswarm_control::model::{DEFAULT_NAMESPACE, FileObjectKind, qualify};
 use rswarm_control::state::State;
 use std::sync::Arc;
 
@@ -44,8 +44,8 @@ pub fn with_stored_credentials(
 ) -> Arc<RegistrySettings> {
     let registries = &for_namespace(registries, namespace);
     let name = qualify(namespace.unwrap_or(DEFAULT_NAMESPACE), registry);
-    let stored = state.content_by_name(ContentKind::Credential, &name);
-    match stored.and_then(|content| state.payload(content.current_version().1.payload)) {
+    let stored = state.file_object_by_name(FileObjectKind::Credential, &name);
+    match stored.and_then(|file_object| state.payload(file_object.current_version().1.payload)) {
         Some(payload) => with_encoded_credentials(registries, registry, &payload.bytes.0),
         None => registries.clone(),
     }

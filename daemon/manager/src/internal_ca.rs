@@ -9,8 +9,8 @@ use rcgen::{
 };
 use rswarm_base::clock;
 use rswarm_base::identity::ca;
-use rswarm_control::admission::{ContentSpec, Request, RequestResult};
-use rswarm_control::model::{ContentKind, RedactedBytes};
+use rswarm_control::admission::{FileObjectSpec, Request, RequestResult};
+use rswarm_control::model::{FileObjectKind, RedactedBytes};
 use rswarm_control::rules::certificates::{self, INTERNAL_CA_SECRET, PRIVATE_DOMAINS};
 use std::time::{Duration, UNIX_EPOCH};
 use x509_parser::prelude::{FromDer as _, X509Certificate};
@@ -105,8 +105,8 @@ async fn create(cluster: &Cluster) -> Result<()> {
     };
     let name = INTERNAL_CA_SECRET.to_owned();
     let labels = [(INTERNAL_CA_SECRET.to_owned(), String::new())].into();
-    let secret = ContentSpec { kind: ContentKind::Secret, name, labels, template: false, payload };
-    cluster.admit(&Request::CreateContent(secret)).await?;
+    let secret = FileObjectSpec { kind: FileObjectKind::Secret, name, labels, template: false, payload };
+    cluster.admit(&Request::CreateFileObject(secret)).await?;
     Ok(())
 }
 

@@ -12,7 +12,7 @@ pub(super) use kubernetes::ManifestController;
 pub(crate) use kubernetes::NamespaceLocks;
 
 use super::certificates;
-use super::contents;
+use super::file_objects;
 use super::local::format_join_tokens;
 use super::logs::{self, LogSelection, LogTarget};
 use super::requests::Committed;
@@ -553,39 +553,43 @@ impl pb::control_server::Control for Control {
         self.handle_add_payload(request).await.map(Response::new)
     }
 
-    async fn create_content(
+    async fn create_file_object(
         &self,
-        request: Request<pb::CreateContentRequest>,
-    ) -> Reply<pb::CreateContentResponse> {
-        self.handle_create_content(request).await.map(Response::new)
+        request: Request<pb::CreateFileObjectRequest>,
+    ) -> Reply<pb::CreateFileObjectResponse> {
+        self.handle_create_file_object(request).await.map(Response::new)
     }
 
-    async fn update_content(
+    async fn update_file_object(
         &self,
-        request: Request<pb::UpdateContentRequest>,
-    ) -> Reply<pb::UpdateContentResponse> {
-        self.handle_update_content(request).await.map(Response::new)
+        request: Request<pb::UpdateFileObjectRequest>,
+    ) -> Reply<pb::UpdateFileObjectResponse> {
+        self.handle_update_file_object(request).await.map(Response::new)
     }
 
-    async fn remove_content(
+    async fn remove_file_object(
         &self,
-        request: Request<pb::RemoveContentRequest>,
-    ) -> Reply<pb::RemoveContentResponse> {
-        self.handle_remove_content(request).await.map(Response::new)
+        request: Request<pb::RemoveFileObjectRequest>,
+    ) -> Reply<pb::RemoveFileObjectResponse> {
+        self.handle_remove_file_object(request).await.map(Response::new)
     }
 
-    async fn list_contents(
+    async fn list_file_objects(
         &self,
-        request: Request<pb::ListContentsRequest>,
-    ) -> Reply<pb::ListContentsResponse> {
+        request: Request<pb::ListFileObjectsRequest>,
+    ) -> Reply<pb::ListFileObjectsResponse> {
         let view_state = self.read_state(&request).await?;
         let mut request = request.into_inner();
         request.with_bytes &= !self.is_called_by_worker();
         let state = view_state.state.clone();
-        let count =
-            if request.contents.is_empty() { state.contents().count() } else { request.contents.len() };
+        let count = if request.file_objects.is_empty() {
+            state.file_objects().count()
+        } else {
+            request.file_objects.len()
+        };
         view_state.respond(
-            rswarm_base::background::build_list(count, move || contents::list(&state, &request)).await??,
+            rswarm_base::background::build_list(count, move || file_objects::list(&state, &request))
+                .await??,
         )
     }
 

@@ -1,14 +1,14 @@
 //! Dry runs of requests, and saved plans, which are applied only if their outcome has not changed.
 
-use super::contents;
 use super::control::{Control, is_already_applied, rejected};
+use super::file_objects;
 use super::requests::{Committed, Purpose, wire};
 use super::set::{self, declared_set};
 use prost::Message;
 use rswarm_base::background::DRY_RUNS;
 use rswarm_base::clock;
 use rswarm_control::PayloadId;
-use rswarm_control::admission::{Request as AdmissionRequest, RequestResult, authorize, find_content};
+use rswarm_control::admission::{Request as AdmissionRequest, RequestResult, authorize, find_file_object};
 use rswarm_control::report::dry_run::{self, DryRunOutcome};
 use rswarm_control::rules::access::View;
 use rswarm_control::state::{RequestId, State, UNREFERENCED_PAYLOAD_TTL};
@@ -109,9 +109,10 @@ impl Control {
                 }
                 None => "cluster".clone_into(&mut response.name),
             },
-            RequestResult::Content(id) => {
-                response.name = state.content(id).map(|content| content.name.clone()).unwrap_or_default();
-                response.content = Some(contents::update_content_response(&before, &state, id));
+            RequestResult::FileObject(id) => {
+                response.name =
+                    state.file_object(id).map(|file_object| file_object.name.clone()).unwrap_or_default();
+                response.file_object = Some(file_objects::update_file_object_response(&before, &state, id));
             }
             RequestResult::Network(_) | RequestResult::Payload(_) | RequestResult::Session { .. } => {}
         }
@@ -156,14 +157,18 @@ fn check_payloads(state: &View, operation: &AdmissionRequest) -> Result<(), Stat
 /// The payloads that a request references, with the objects that they belong to.
 fn referenced_payloads(operation: &AdmissionRequest, state: &State) -> Vec<(String, PayloadId)> {
     match operation.inner() {
-        AdmissionRequest::UpdateContent { kind, content, payload, .. } => {
-            let existing = find_content(state, *kind, content);
-            let name = existing.map_or_else(|_| content.clone(), |existing| existing.name.clone());
+        AdmissionRequest::UpdateFileObject { kind, file_object, payload, .. } => {
+            let existing = find_file_object(state, *kind, file_object);
+            let name = existing.map_or_else(|_| file_object.clone(), |existing| existing.name.clone());
             payload.iter().map(|payload| (format!("{kind} {name}"), *payload)).collect()
         }
         _ => {
-            let contents = declared_set(operation, state).into_iter().flat_map(|set| set.contents);
-            contents.map(|content| (format!("{} {}", content.kind, content.name), content.payload)).collect()
+            let file_objects = declared_set(operation, state).into_iter().flat_map(|set| set.file_objects);
+            file_objects
+                .map(|file_object| {
+                    (format!("{} {}", file_object.kind, file_object.name), file_object.payload)
+                })
+                .collect()
         }
     }
 }

@@ -91,7 +91,7 @@ impl pb::insight_server::Insight for Control {
         Ok(Response::new(pb::Explanation { r#type: kind.into(), ..response.into() }))
     }
 
-    async fn rehearse(&self, request: Request<pb::PlannedRequest>) -> Reply<pb::DryRunResult> {
+    async fn dry_run(&self, request: Request<pb::PlannedRequest>) -> Reply<pb::DryRunResult> {
         let origin_node = self.origin_node(&request);
         self.plan(&origin_node, request.into_inner()).await.map(Response::new)
     }

@@ -16,13 +16,13 @@ use std::collections::BTreeSet;
 use tonic::Code;
 use tonic::transport::Endpoint;
 
-const CREDENTIAL_KIND: i32 = pb::ContentKind::Credential as i32;
+const CREDENTIAL_KIND: i32 = pb::FileObjectKind::Credential as i32;
 
 /// Stores credentials after the registry has accepted them.
 pub(super) async fn login(call: &LocalCall, request: pb::LoginRequest) -> Result<pb::LoginResponse> {
     let pb::LoginRequest { registry, username, password } = request;
     let registries = &call.host().registries;
-    let Some(namespace) = call.image_namespace(Action::WriteContent)? else {
+    let Some(namespace) = call.image_namespace(Action::WriteFileObject)? else {
         let registry = registries.login(&registry, &username, &password).await?;
         call.audit("registry.login", None, &registry, "");
         return Ok(pb::LoginResponse { registry });
@@ -40,7 +40,7 @@ pub(super) async fn login(call: &LocalCall, request: pb::LoginRequest) -> Result
 
 /// Removes stored credentials.
 pub(super) async fn logout(call: &LocalCall, request: pb::LogoutRequest) -> Result<pb::LogoutResponse> {
-    let Some(namespace) = call.image_namespace(Action::WriteContent)? else {
+    let Some(namespace) = call.image_namespace(Action::WriteFileObject)? else {
         let registries = call.host().registries.clone();
         let (registry, known) = spawn_blocking(move || registries.logout(&request.registry)).await??;
         call.audit("registry.logout", None, &registry, "");
@@ -48,8 +48,9 @@ pub(super) async fn logout(call: &LocalCall, request: pb::LogoutRequest) -> Resu
     };
     call.state_for_check("log out of registries")?;
     let registry = normalize_host(&request.registry)?;
-    let request = pb::RemoveContentRequest { kind: CREDENTIAL_KIND, content: qualify(namespace, &registry) };
-    let known = match control_client(call).remove_content(request).await {
+    let request =
+        pb::RemoveFileObjectRequest { kind: CREDENTIAL_KIND, file_object: qualify(namespace, &registry) };
+    let known = match control_client(call).remove_file_object(request).await {
         Err(status) if status.code() == Code::NotFound => false,
         removed => removed.map(|_| true)?,
     };
@@ -64,7 +65,7 @@ pub(super) async fn share_credentials(call: &LocalCall, images: &[String]) -> Re
     if !call.caller.is_cluster_admin() {
         return Ok(shared);
     }
-    let namespace = call.image_namespace(Action::WriteContent)?.unwrap_or(DEFAULT_NAMESPACE);
+    let namespace = call.image_namespace(Action::WriteFileObject)?.unwrap_or(DEFAULT_NAMESPACE);
     let registries: BTreeSet<String> = images.iter().map(|image| registry_host(image).to_owned()).collect();
     for registry in registries {
         let settings = call.host().registries.clone();
@@ -86,8 +87,8 @@ pub(super) async fn share_credentials(call: &LocalCall, images: &[String]) -> Re
 }
 
 async fn is_stored(call: &LocalCall, name: &str) -> Result<bool> {
-    let request = pb::ListContentsRequest { kind: CREDENTIAL_KIND, ..Default::default() };
-    let logins = control_client(call).list_contents(request).await?.into_inner().contents;
+    let request = pb::ListFileObjectsRequest { kind: CREDENTIAL_KIND, ..Default::default() };
+    let logins = control_client(call).list_file_objects(request).await?.into_inner().file_objects;
     Ok(logins.iter().any(|login| login.name == name))
 }
 
@@ -97,11 +98,11 @@ async fn store_in_cluster(call: &LocalCall, name: String, credentials: Vec<u8>) 
     let added = cluster.add_payload(pb::AddPayloadRequest { bytes: credentials.into() }).await?;
     let payload = added.into_inner().payload;
     if is_stored(call, &name).await? {
-        let request = pb::UpdateContentRequest { kind, content: name, payload, ..Default::default() };
-        cluster.update_content(request).await?;
+        let request = pb::UpdateFileObjectRequest { kind, file_object: name, payload, ..Default::default() };
+        cluster.update_file_object(request).await?;
     } else {
-        let request = pb::CreateContentRequest { kind, name, payload, ..Default::default() };
-        cluster.create_content(request).await?;
+        let request = pb::CreateFileObjectRequest { kind, name, payload, ..Default::default() };
+        cluster.create_file_object(request).await?;
     }
     Ok(())
 }

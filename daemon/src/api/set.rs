@@ -9,7 +9,7 @@ use rswarm_control::admission::{
     rollback_warnings, stack_warnings,
 };
 use rswarm_control::leader::rollout::RequestCommit;
-use rswarm_control::model::{ContentKind, CronJob, DeclaredService, Release};
+use rswarm_control::model::{CronJob, DeclaredService, FileObjectKind, Release};
 use rswarm_control::rules::access::View;
 use rswarm_control::state::State;
 use rswarm_proto::v1 as pb;
@@ -135,9 +135,9 @@ pub(super) fn list(state: &View, owners: &[String]) -> Result<pb::ListSetsRespon
 
 fn summarize_set(state: &View, owner: String, owned: &OwnedObjects) -> pb::SetSummary {
     let releases = state.releases_of(&owner);
-    let contents = |kind: ContentKind| {
-        let of_kind = owned.contents.iter().filter(|content| content.kind == kind);
-        sorted(of_kind.map(|content| content.name.clone()))
+    let file_objects = |kind: FileObjectKind| {
+        let of_kind = owned.file_objects.iter().filter(|file_object| file_object.kind == kind);
+        sorted(of_kind.map(|file_object| file_object.name.clone()))
     };
     let target = find_release(state, &owner, None).ok().map(|target| target.number);
     pb::SetSummary {
@@ -145,8 +145,8 @@ fn summarize_set(state: &View, owner: String, owned: &OwnedObjects) -> pb::SetSu
         origin: releases.last().map(|release| release.set.origin.clone()).unwrap_or_default(),
         services: sorted(owned.services.iter().map(|service| service.spec.name.clone())),
         networks: sorted(owned.networks.iter().map(|network| network.name.clone())),
-        secrets: contents(ContentKind::Secret),
-        configs: contents(ContentKind::Config),
+        secrets: file_objects(FileObjectKind::Secret),
+        configs: file_objects(FileObjectKind::Config),
         cron_jobs: owned.cron_jobs.iter().map(|cron| summarize_cron_job(state, cron)).collect(),
         backups: owned.backups.iter().map(|policy| policy.volume.clone()).collect(),
         releases: releases.iter().map(|release| encode_release(state, release, target)).collect(),

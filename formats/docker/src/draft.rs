@@ -1,7 +1,7 @@
 //! Services, secrets and configs as parsed from user input, before the names that they refer to are resolved to IDs.
 
 use rswarm_control::admission::{Joined, NetworkRef};
-use rswarm_control::model::{ContentKind, Labels, RedactedBytes, ServiceSpec};
+use rswarm_control::model::{FileObjectKind, Labels, RedactedBytes, ServiceSpec};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -19,9 +19,9 @@ pub struct ServiceDraft {
 
 /// A secret or config with its data.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ContentDraft {
+pub struct FileObjectDraft {
     /// Whether this is a secret or a config.
-    pub kind: ContentKind,
+    pub kind: FileObjectKind,
     /// The name.
     pub name: String,
     /// Labels, for people and tools.

@@ -8,7 +8,7 @@ use crate::{Context, Failure, node, pb, view, volume};
 use anyhow::Result;
 use clap::ValueEnum;
 use rswarm_client::{Client, Error, decode_all, decode_one};
-use rswarm_control::model::{Content, Network, Service, Task};
+use rswarm_control::model::{FileObject, Network, Service, Task};
 use rswarm_formats::docker::schedules::render_cron_job;
 use rswarm_formats::docker::task::render_task;
 use tonic::Code;
@@ -157,21 +157,25 @@ impl ObjectKind {
                     .map(|volume| FoundObject { view: volume::inspect::volume_view(volume), is_exact: true })
             }
             Self::Secret | Self::Config => {
-                let kind =
-                    if self == Self::Secret { pb::ContentKind::Secret } else { pb::ContentKind::Config };
+                let kind = if self == Self::Secret {
+                    pb::FileObjectKind::Secret
+                } else {
+                    pb::FileObjectKind::Config
+                };
                 let request =
-                    pb::ListContentsRequest { kind: kind.into(), contents: names, with_bytes: true };
-                let response = client.control.list_contents(request).await.map_err(Error::from)?.into_inner();
-                let contents: Vec<Content> = decode_all(response.contents)?;
+                    pb::ListFileObjectsRequest { kind: kind.into(), file_objects: names, with_bytes: true };
+                let response =
+                    client.control.list_file_objects(request).await.map_err(Error::from)?.into_inner();
+                let file_objects: Vec<FileObject> = decode_all(response.file_objects)?;
                 let bytes = response.bytes.first().map(|bytes| &bytes[..]);
-                let inspected = |object: &Content| {
+                let inspected = |object: &FileObject| {
                     make_object(
-                        view::content::render_content(object, bytes),
+                        view::file_object::render_file_object(object, bytes),
                         object.id.to_string(),
                         &object.name,
                     )
                 };
-                contents.first().map(inspected)
+                file_objects.first().map(inspected)
             }
             Self::Cron => match client.cron_job(name).await {
                 // An older daemon does not support cron jobs; treat that as not found.

@@ -20,7 +20,6 @@ mod ca;
 mod completion;
 mod compose;
 mod container_flag;
-mod content;
 pub mod context;
 mod cron;
 mod dashboard;
@@ -29,6 +28,7 @@ mod down;
 pub mod embedded;
 mod events;
 pub mod failure;
+mod file_object;
 mod http;
 mod image;
 mod init;
@@ -93,7 +93,7 @@ use context::Context;
 use failure::{ExitStatus, Failure, IntoMessage, SilentExit, failure_from_status};
 use futures_util::future::LocalBoxFuture;
 use rswarm_client::Client;
-use rswarm_control::model::ContentKind;
+use rswarm_control::model::FileObjectKind;
 use rswarm_proto::v1 as pb;
 use std::io::{StdoutLock, Write as _};
 use std::process::ExitCode;
@@ -168,11 +168,11 @@ pub enum Command {
     #[command(subcommand)]
     Volume(volume::VolumeCommand),
     /// Manage secrets: sensitive files visible only to the containers that use them
-    #[command(subcommand, mut_subcommands(content::with_secret_value_names))]
-    Secret(content::ContentCommand),
+    #[command(subcommand, mut_subcommands(file_object::with_secret_value_names))]
+    Secret(file_object::FileObjectCommand),
     /// Manage configs: configuration files for containers
-    #[command(subcommand, mut_subcommands(content::with_config_value_names))]
-    Config(content::ContentCommand),
+    #[command(subcommand, mut_subcommands(file_object::with_config_value_names))]
+    Config(file_object::FileObjectCommand),
     #[command(subcommand)]
     Auth(access::auth::AuthCommand),
     #[command(subcommand)]
@@ -219,7 +219,7 @@ impl Command {
 
     /// Whether the command only reads the cluster's objects.
     fn is_read_only(&self) -> bool {
-        use content::ContentCommand as Content;
+        use file_object::FileObjectCommand as FileObject;
         use http::HttpCommand as Http;
         use network::NetworkCommand as Network;
         use node::NodeCommand as Node;
@@ -244,8 +244,8 @@ impl Command {
             }
             Self::Backup(command) => command.is_read_only(),
             Self::Volume(volume::VolumeCommand::Backup(command)) => command.is_read_only(),
-            Self::Secret(content) | Self::Config(content) => {
-                matches!(content, Content::Ls(_) | Content::Inspect(_))
+            Self::Secret(file_object) | Self::Config(file_object) => {
+                matches!(file_object, FileObject::Ls(_) | FileObject::Inspect(_))
             }
             Self::Stack(stack) => {
                 matches!(stack, Stack::Ls(_) | Stack::Ps(_) | Stack::Services(_) | Stack::History(_))
@@ -308,8 +308,8 @@ impl Command {
             Self::Kill(command) => Box::pin(command.run(cx)),
             Self::PortForward(command) => Box::pin(command.run(cx)),
             Self::Volume(command) => Box::pin(command.run(cx)),
-            Self::Secret(command) => Box::pin(command.run(ContentKind::Secret, cx)),
-            Self::Config(command) => Box::pin(command.run(ContentKind::Config, cx)),
+            Self::Secret(command) => Box::pin(command.run(FileObjectKind::Secret, cx)),
+            Self::Config(command) => Box::pin(command.run(FileObjectKind::Config, cx)),
             Self::Auth(command) => Box::pin(command.run(cx)),
             Self::User(command) => Box::pin(command.run(cx)),
             Self::Role(command) => Box::pin(command.run(cx)),

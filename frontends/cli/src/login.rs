@@ -1,6 +1,6 @@
 //! `rswarm login -u alice lan:5000`
 
-use super::content::credential;
+use super::file_object::credential;
 use super::prompt::prompt_user;
 use crate::{Context, IntoMessage, pb};
 use anyhow::{Context as _, Result};

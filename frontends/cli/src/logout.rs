@@ -1,6 +1,6 @@
 //! `rswarm logout lan:5000`
 
-use super::content::credential;
+use super::file_object::credential;
 use crate::{Context, IntoMessage, pb};
 use anyhow::{Context as _, Result};
 use std::io::Write as _;

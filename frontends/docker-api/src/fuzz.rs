@@ -5,7 +5,7 @@ use crate::address::RequestUri;
 use crate::timestamp::parse_timestamp;
 use crate::{Filters, exec, volumes};
 use http::Uri;
-use rswarm_control::model::{ContentKind, ServiceSpec};
+use rswarm_control::model::{FileObjectKind, ServiceSpec};
 use rswarm_formats::docker::read::{self, AbsentKeys};
 use rswarm_formats::docker::service::sparse_spec;
 use rswarm_formats::docker::value::Value;
@@ -36,8 +36,8 @@ pub fn body(bytes: &[u8]) {
         check_round_trip(&draft.spec);
     }
     let _ = read::parse_network(&json);
-    for kind in [ContentKind::Secret, ContentKind::Config] {
-        let _ = read::parse_content(&json, kind);
+    for kind in [FileObjectKind::Secret, FileObjectKind::Config] {
+        let _ = read::parse_file_object(&json, kind);
     }
     let _ = volumes::parse_create_request(&json);
     let _ = exec::parse_exec_config(&json);

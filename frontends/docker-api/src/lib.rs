@@ -11,7 +11,6 @@ mod call;
 mod clients;
 mod connections;
 mod containers;
-mod contents;
 mod disk;
 mod drivers;
 mod event;
@@ -20,6 +19,7 @@ mod event_merge;
 mod events;
 mod exec;
 mod failure;
+mod file_objects;
 mod filters;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;

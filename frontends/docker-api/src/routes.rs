@@ -1,7 +1,7 @@
 //! Routes requests to their handlers.
 
 use crate::{
-    Api, Call, Failure, Reply, archive, build, containers, contents, disk, events, exec, images, logs,
+    Api, Call, Failure, Reply, archive, build, containers, disk, events, exec, file_objects, images, logs,
     metrics, networks, nodes, services, swarm, system, tasks, volumes,
 };
 use http::{Method, StatusCode};
@@ -34,11 +34,11 @@ pub(crate) async fn dispatch(api: &Api, call: &mut Call) -> Result<Reply, Failur
         ("GET", ["networks", _]) => networks::inspect(api, call).await,
         ("DELETE", ["networks", _]) => networks::remove(api, call).await,
         ("POST", ["networks", _, "connect" | "disconnect"]) => networks::reject_connect(api, call).await,
-        ("GET", ["secrets" | "configs"]) => contents::list(api, call).await,
-        ("POST", ["secrets" | "configs", "create"]) => contents::create(api, call).await,
-        ("GET", ["secrets" | "configs", _]) => contents::inspect(api, call).await,
-        ("POST", ["secrets" | "configs", _, "update"]) => contents::update(api, call).await,
-        ("DELETE", ["secrets" | "configs", _]) => contents::remove(api, call).await,
+        ("GET", ["secrets" | "configs"]) => file_objects::list(api, call).await,
+        ("POST", ["secrets" | "configs", "create"]) => file_objects::create(api, call).await,
+        ("GET", ["secrets" | "configs", _]) => file_objects::inspect(api, call).await,
+        ("POST", ["secrets" | "configs", _, "update"]) => file_objects::update(api, call).await,
+        ("DELETE", ["secrets" | "configs", _]) => file_objects::remove(api, call).await,
         ("GET", ["volumes"]) => volumes::list(api, call).await,
         ("POST", ["volumes", "create"]) => volumes::create(api, call).await,
         ("POST", ["volumes", "prune"]) => volumes::prune(api, call).await,

@@ -97,7 +97,7 @@ impl Query {
             && matches!(self.form, ResponseFormat::Objects)
             && selector.split(',').any(|term| term == "owner=helm");
         for object in objects.iter().filter(|_| is_helm) {
-            call.caller.require(Action::WriteContent, object.namespace())?;
+            call.caller.require(Action::WriteFileObject, object.namespace())?;
         }
         Ok(())
     }
@@ -108,7 +108,7 @@ impl Query {
         let is_hidden = |it: &Object| {
             let is_readable =
                 view.manifest(it.namespace(), it.kind(), it.name()).is_some_and(|it| it.is_readable);
-            !(is_readable && call.caller.can(Action::WriteContent, it.namespace()))
+            !(is_readable && call.caller.can(Action::WriteFileObject, it.namespace()))
         };
         if self.resource.kind == "Secret"
             && matches!(self.form, ResponseFormat::Objects)

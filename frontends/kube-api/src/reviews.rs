@@ -80,7 +80,7 @@ pub(crate) fn required_action(verb: &str, plural: &str, subresource: &str) -> Ac
         (_, "nodes", _) => Action::ManageNodes,
         (_, "namespaces" | "resourcequotas" | "limitranges", _) => Action::ManageNamespaces,
         (_, "rolebindings", _) => Action::ManageGrants,
-        (_, "secrets" | "configmaps", _) => Action::WriteContent,
+        (_, "secrets" | "configmaps", _) => Action::WriteFileObject,
         _ if ALL.iter().any(|it| it.plural == plural && it.is_namespaced) => Action::WriteStack,
         _ => Action::ManageSettings,
     }

@@ -61,7 +61,7 @@ pub(super) async fn plan(State(mut client): State<Client>, body: Bytes) -> Resul
     )
     .await?;
     let request = pb::PlannedRequest { what: Some(What::ApplySet(apply_set)) };
-    let response = client.diagnostics.rehearse(request).await?.into_inner();
+    let response = client.diagnostics.dry_run(request).await?.into_inner();
     let reply = json!({
         "remarks": warnings,
         "warnings": response.warnings,

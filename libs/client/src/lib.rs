@@ -287,26 +287,30 @@ impl Client {
 
     /// The secrets, configs or credentials with these names, or all of that kind. With `with_bytes`, configs include
     /// their data.
-    pub async fn fetch_contents<M>(
+    pub async fn fetch_file_objects<M>(
         &mut self,
-        kind: pb::ContentKind,
+        kind: pb::FileObjectKind,
         names: &[String],
         with_bytes: bool,
     ) -> Result<Vec<(M, Option<Bytes>)>>
     where
-        M: TryFrom<pb::Content, Error = rswarm_proto::Invalid>,
+        M: TryFrom<pb::FileObject, Error = rswarm_proto::Invalid>,
     {
-        let request = pb::ListContentsRequest { kind: kind.into(), contents: names.to_vec(), with_bytes };
-        let response = self.list_contents(request).await?;
+        let request =
+            pb::ListFileObjectsRequest { kind: kind.into(), file_objects: names.to_vec(), with_bytes };
+        let response = self.list_file_objects(request).await?;
         let mut bytes = response.bytes.into_iter();
-        Ok(decode_all(response.contents)?.into_iter().map(|content| (content, bytes.next())).collect())
+        Ok(decode_all(response.file_objects)?
+            .into_iter()
+            .map(|file_object| (file_object, bytes.next()))
+            .collect())
     }
 
-    fn list_contents(
+    fn list_file_objects(
         &mut self,
-        request: pb::ListContentsRequest,
-    ) -> ResponseFuture<'_, pb::ListContentsResponse> {
-        Box::pin(async move { Ok(self.control.list_contents(request).await?.into_inner()) })
+        request: pb::ListFileObjectsRequest,
+    ) -> ResponseFuture<'_, pb::ListFileObjectsResponse> {
+        Box::pin(async move { Ok(self.control.list_file_objects(request).await?.into_inner()) })
     }
 
     /// Uploads the data of a secret, config or registry credential. Returns the payload ID to use in the request that
@@ -318,17 +322,18 @@ impl Client {
 
     /// Stores registry credentials in the cluster, replacing earlier ones. `payload` is the ID of their payload.
     pub async fn store_credentials(&mut self, registry: &str, payload: &str, author: &str) -> Result<()> {
-        let kind = pb::ContentKind::Credential.into();
+        let kind = pb::FileObjectKind::Credential.into();
         let payload = payload.to_owned();
         let name = registry.to_owned();
-        let create = pb::CreateContentRequest { kind, name, payload: payload.clone(), ..Default::default() };
-        match self.control.create_content(create).await {
+        let create =
+            pb::CreateFileObjectRequest { kind, name, payload: payload.clone(), ..Default::default() };
+        match self.control.create_file_object(create).await {
             Err(status) if status.code() == Code::AlreadyExists => {
-                let content = registry.to_owned();
+                let file_object = registry.to_owned();
                 let author = author.to_owned();
                 let update =
-                    pb::UpdateContentRequest { kind, content, payload, author, ..Default::default() };
-                self.control.update_content(update).await?;
+                    pb::UpdateFileObjectRequest { kind, file_object, payload, author, ..Default::default() };
+                self.control.update_file_object(update).await?;
             }
             created => {
                 created?;

@@ -11,7 +11,7 @@ use rswarm_control::admission::{
     find_cron_job,
 };
 use rswarm_control::model::{
-    BackupSpec, ContainerSpec, ContentKind, ContentSpec, CronSpec, DEFAULT_NAMESPACE, NetworkSpec,
+    BackupSpec, ContainerSpec, CronSpec, DEFAULT_NAMESPACE, FileObjectKind, FileObjectSpec, NetworkSpec,
     RedactedBytes, Schedule, ServiceSpec, qualify,
 };
 use rswarm_control::reconcile::backups;
@@ -34,7 +34,7 @@ impl Simulated {
         if step.verb == Verb::SecretRm {
             self.send(
                 step,
-                Request::RemoveContent { kind: ContentKind::Secret, content: step.target.clone() },
+                Request::RemoveFileObject { kind: FileObjectKind::Secret, file_object: step.target.clone() },
             )?;
         } else {
             self.put_secret(step, &format!("{SECRET_PREFIX}{}", step.get(Key::Value).unwrap_or(0)))?;
@@ -47,15 +47,15 @@ impl Simulated {
 
     fn put_secret(&mut self, step: &Step, value: &str) -> Result<(), Rejection> {
         let payload = self.world.add_payload(&self.caller(step), RedactedBytes(value.as_bytes().into()))?;
-        let kind = ContentKind::Secret;
+        let kind = FileObjectKind::Secret;
         let name = step.target.clone();
         let request = match step.verb {
             Verb::SecretCreate => {
-                Request::CreateContent(ContentSpec { kind, name, payload, ..ContentSpec::default() })
+                Request::CreateFileObject(FileObjectSpec { kind, name, payload, ..FileObjectSpec::default() })
             }
-            _ => Request::UpdateContent {
+            _ => Request::UpdateFileObject {
                 kind,
-                content: name,
+                file_object: name,
                 version: None,
                 labels: None,
                 payload: Some(payload),

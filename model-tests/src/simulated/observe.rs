@@ -95,7 +95,7 @@ impl Simulated {
             let object = stored_object(state, manifest);
             snapshot.configs.insert(qualify(&manifest.namespace, &manifest.name), object.0["data"].clone());
         }
-        for secret in state.contents() {
+        for secret in state.file_objects() {
             let payload = state.payload(secret.current_version().1.payload);
             let value = payload.and_then(|payload| value_number(SECRET_PREFIX, &payload.bytes.0));
             snapshot.secrets.extend(value.map(|value| (secret.name.clone(), value)));

@@ -6,9 +6,9 @@ use crate::files::{PORT, host, service_spec};
 use crate::history::{Canary, Key, SECRET, Step};
 use crate::verb::Verb;
 use rswarm_control::admission::{
-    NetworkRef, Rejection, Request, find_content, find_service, service_rollback_warnings,
+    NetworkRef, Rejection, Request, find_file_object, find_service, service_rollback_warnings,
 };
-use rswarm_control::model::{AutoscalePolicy, CanaryConfig, ContentKind, Service, ServiceSpec, qualify};
+use rswarm_control::model::{AutoscalePolicy, CanaryConfig, FileObjectKind, Service, ServiceSpec, qualify};
 use rswarm_control::{State, service_warnings};
 use rswarm_formats::docker::read::{AbsentKeys, parse_submitted_service};
 use rswarm_formats::docker::value::Value;
@@ -43,7 +43,7 @@ impl Simulated {
 
 fn creation(view: &State, step: &Step) -> Result<Request, Rejection> {
     let secret_id = if step.has(Key::Secret) {
-        find_content(view, ContentKind::Secret, &qualify(step.namespace(), SECRET))?.id.to_string()
+        find_file_object(view, FileObjectKind::Secret, &qualify(step.namespace(), SECRET))?.id.to_string()
     } else {
         String::new()
     };

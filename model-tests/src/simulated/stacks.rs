@@ -117,9 +117,11 @@ impl Simulated {
             required(step.image(Key::Migrate), Key::Migrate)?;
             declared.select(&[compose::service_name(step.local_name(), Key::Migrate.word())].into(), true);
         }
-        let contents = self.world.upload(caller, std::mem::take(&mut declared.contents))?;
-        let mut set =
-            DeclaredSet { contents, ..to_declared_set(&step.target, COMPOSE_FILE.into(), declared, mode) };
+        let file_objects = self.world.upload(caller, std::mem::take(&mut declared.file_objects))?;
+        let mut set = DeclaredSet {
+            file_objects,
+            ..to_declared_set(&step.target, COMPOSE_FILE.into(), declared, mode)
+        };
         for service in &mut set.services {
             service.spec.name = qualify(step.namespace(), &service.spec.name);
         }

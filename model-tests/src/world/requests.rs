@@ -3,9 +3,9 @@
 use super::World;
 use rswarm_control::PayloadId;
 use rswarm_control::admission::{Rejection, Request, RequestResult, admit_as, record_write};
-use rswarm_control::model::{ContentSpec, RedactedBytes};
+use rswarm_control::model::{FileObjectSpec, RedactedBytes};
 use rswarm_control::rules::access::Caller;
-use rswarm_formats::draft::ContentDraft;
+use rswarm_formats::draft::FileObjectDraft;
 use rswarm_kubernetes::write::{Plan, Write, plan};
 
 impl World {
@@ -39,10 +39,10 @@ impl World {
     pub fn upload(
         &mut self,
         caller: &Caller,
-        drafts: Vec<ContentDraft>,
-    ) -> Result<Vec<ContentSpec>, Rejection> {
-        let upload = |ContentDraft { kind, name, labels, template, bytes }| {
-            Ok(ContentSpec { kind, name, labels, template, payload: self.add_payload(caller, bytes)? })
+        drafts: Vec<FileObjectDraft>,
+    ) -> Result<Vec<FileObjectSpec>, Rejection> {
+        let upload = |FileObjectDraft { kind, name, labels, template, bytes }| {
+            Ok(FileObjectSpec { kind, name, labels, template, payload: self.add_payload(caller, bytes)? })
         };
         drafts.into_iter().map(upload).collect()
     }

@@ -46,11 +46,17 @@ fn service(world: &mut World, line: &str) {
 fn secret(world: &mut World, name: &str, text: &str) {
     let added = submit(world, Request::AddPayload(RedactedBytes(text.as_bytes().into())));
     let Ok(RequestResult::Payload(payload)) = added else { panic!("{added:?}") };
-    let kind = ContentKind::Secret;
+    let kind = FileObjectKind::Secret;
     let labels = Labels::new();
     submit(
         world,
-        Request::CreateContent(ContentSpec { kind, name: name.into(), labels, template: false, payload }),
+        Request::CreateFileObject(FileObjectSpec {
+            kind,
+            name: name.into(),
+            labels,
+            template: false,
+            payload,
+        }),
     )
     .unwrap();
 }
@@ -159,7 +165,7 @@ fn credentials_cannot_be_removed_while_a_policy_uses_them() {
     let mut world = cluster();
     secret(&mut world, "keys", "RESTIC_PASSWORD=a");
     set(&mut world, "", |it| it.credentials = "keys".into()).unwrap();
-    let removal = || Request::RemoveContent { kind: ContentKind::Secret, content: "keys".into() };
+    let removal = || Request::RemoveFileObject { kind: FileObjectKind::Secret, file_object: "keys".into() };
     assert_contains(submit(&mut world, removal()).unwrap_err(), "backup");
     act(&mut world, "", BackupAction::Remove).unwrap();
     submit(&mut world, removal()).unwrap();

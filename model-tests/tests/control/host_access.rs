@@ -107,7 +107,9 @@ fn with(mut spec: ServiceSpec, settings: &str) -> ServiceSpec {
             "oom" => options.oom_score_adj = value.parse().unwrap(),
             "log" => options.log.name = Some(value.into()),
             "dns" => options.dns.servers.push(value.parse().unwrap()),
-            "secret" => options.secrets.push(ContentFile { name: value.into(), ..ContentFile::default() }),
+            "secret" => {
+                options.secrets.push(FileReference { name: value.into(), ..FileReference::default() })
+            }
             "container-label" => drop(container.labels.insert(first.into(), rest.into())),
             "label" => drop(spec.labels.insert(first.into(), rest.into())),
             "tolerate" => task.placement.tolerations.push(value.parse().unwrap()),
@@ -181,8 +183,8 @@ fn payload(world: &mut World, caller: &Caller, text: &str) -> PayloadId {
 
 fn secret(name: &str, label: &str, payload: PayloadId) -> Request {
     let labels = [(label.to_owned(), String::new())].into();
-    Request::CreateContent(ContentSpec {
-        kind: ContentKind::Secret,
+    Request::CreateFileObject(FileObjectSpec {
+        kind: FileObjectKind::Secret,
         name: name.into(),
         labels,
         template: false,

@@ -52,11 +52,11 @@ fn mount(spec: &mut ServiceSpec, volume: &str) {
     task(spec).containers[0].mounts.push(mount);
 }
 
-fn add_content(world: &mut World, kind: ContentKind, name: &str) -> PayloadId {
+fn add_file_object(world: &mut World, kind: FileObjectKind, name: &str) -> PayloadId {
     let added = world.submit(&Request::AddPayload(RedactedBytes(name.as_bytes().into())));
     let Ok(RequestResult::Payload(payload)) = added else { panic!("{added:?}") };
     world
-        .submit(&Request::CreateContent(ContentSpec {
+        .submit(&Request::CreateFileObject(FileObjectSpec {
             kind,
             name: name.into(),
             payload,
@@ -94,18 +94,18 @@ fn names_and_ids_are_found_only_in_their_namespace() {
 #[test]
 fn no_reference_leads_into_another_namespace() {
     let world = &mut world();
-    let payload = add_content(world, ContentKind::Secret, "blog/key");
-    let content = world.state.content_by_name(ContentKind::Secret, "blog/key").unwrap().id;
-    let named = |name: &str| ContentFile { name: name.into(), target: "key".into(), ..Default::default() };
+    let payload = add_file_object(world, FileObjectKind::Secret, "blog/key");
+    let file_object = world.state.file_object_by_name(FileObjectKind::Secret, "blog/key").unwrap().id;
+    let named = |name: &str| FileReference { name: name.into(), target: "key".into(), ..Default::default() };
     let db =
         create(world, "blog/db", |it| task(it).containers[0].options.secrets.push(named("key"))).unwrap();
     for name in ["blog", "shop/blog"] {
         for file in [
             named("key"),
             named("blog/key"),
-            named(&content.to_string()),
-            ContentFile { content, ..named("") },
-            ContentFile { payload, version: 9, ..named("old") },
+            named(&file_object.to_string()),
+            FileReference { file_object, ..named("") },
+            FileReference { payload, version: 9, ..named("old") },
         ] {
             let created = create(world, name, |it| task(it).containers[0].options.secrets.push(file.clone()));
             assert!(created.is_err(), "{file:?}");
@@ -127,11 +127,11 @@ fn no_reference_leads_into_another_namespace() {
 #[test]
 fn a_user_can_neither_reference_nor_confirm_the_payload_of_another() {
     let world = &mut world();
-    let foreign = add_content(world, ContentKind::Secret, "blog/key");
+    let foreign = add_file_object(world, FileObjectKind::Secret, "blog/key");
     let added = submit_as(world, "shop", &Request::AddPayload(RedactedBytes("blog/key".as_bytes().into())));
     let Ok(RequestResult::Payload(own)) = added else { panic!("{added:?}") };
     let config = |payload| {
-        Request::CreateContent(ContentSpec { name: "shop/copy".into(), payload, ..Default::default() })
+        Request::CreateFileObject(FileObjectSpec { name: "shop/copy".into(), payload, ..Default::default() })
     };
     assert!(submit_as(world, "shop", &config(foreign)).is_err());
     submit_as(world, "shop", &config(own)).unwrap();
@@ -141,7 +141,7 @@ fn a_user_can_neither_reference_nor_confirm_the_payload_of_another() {
 fn the_same_stack_runs_side_by_side_with_its_own_credentials() {
     let world = &mut world();
     let credentials = ["", "shop/"]
-        .map(|prefix| add_content(world, ContentKind::Credential, &format!("{prefix}registry.test")));
+        .map(|prefix| add_file_object(world, FileObjectKind::Credential, &format!("{prefix}registry.test")));
     let mut web = spec("app_web", 1, "registry.test/web");
     let db = spec("app_db", 1, "registry.test/db");
     web.depends_on.insert("app_db".into(), Condition::Started);
@@ -257,10 +257,14 @@ fn routes_use_the_middlewares_of_their_namespace_and_the_clusters_defaults() {
 fn a_viewer_sees_the_data_of_a_config_that_another_namespace_has_too() {
     let world = &mut world();
     let [payload, private] =
-        ["blog/shared", "blog/private"].map(|it| add_content(world, ContentKind::Config, it));
-    let copy =
-        ContentSpec { kind: ContentKind::Config, name: "shop/copy".into(), payload, ..Default::default() };
-    world.submit(&Request::CreateContent(copy)).expect("a new name");
+        ["blog/shared", "blog/private"].map(|it| add_file_object(world, FileObjectKind::Config, it));
+    let copy = FileObjectSpec {
+        kind: FileObjectKind::Config,
+        name: "shop/copy".into(),
+        payload,
+        ..Default::default()
+    };
+    world.submit(&Request::CreateFileObject(copy)).expect("a new name");
     let viewer =
         Caller::new(Identity::new(IdentityKind::User, "ann"), vec![Grant::new(AccessRole::Viewer, "shop")]);
     let view = rswarm_control::rules::access::unmasked_view(&world.state, &viewer);

@@ -44,10 +44,10 @@ fn project(mark: u32, migration: &str, image: &str) -> DeclaredSet {
 
 fn with_password(mut set: DeclaredSet) -> Request {
     for declared in &mut set.services {
-        let file = ContentFile {
+        let file = FileReference {
             name: "password".into(),
-            mode: ContentFile::DEFAULT_MODE,
-            ..ContentFile::default()
+            mode: FileReference::DEFAULT_MODE,
+            ..FileReference::default()
         };
         Arc::make_mut(&mut declared.spec.task).containers[0].options.secrets.push(file);
         declared.fields.insert("secrets".into());
@@ -183,17 +183,19 @@ impl Shop {
     fn set_password(&mut self, value: &str) {
         let upload = self.world.submit(&Request::AddPayload(RedactedBytes(value.as_bytes().into())));
         let Ok(RequestResult::Payload(payload)) = upload else { panic!("{upload:?}") };
-        let kind = ContentKind::Secret;
+        let kind = FileObjectKind::Secret;
         let name = "password".to_owned();
-        let request = match self.world.state.content_by_name(kind, &name) {
-            Some(_) => Request::UpdateContent {
+        let request = match self.world.state.file_object_by_name(kind, &name) {
+            Some(_) => Request::UpdateFileObject {
                 kind,
-                content: name,
+                file_object: name,
                 version: None,
                 labels: None,
                 payload: Some(payload),
             },
-            None => Request::CreateContent(ContentSpec { kind, name, payload, ..ContentSpec::default() }),
+            None => {
+                Request::CreateFileObject(FileObjectSpec { kind, name, payload, ..FileObjectSpec::default() })
+            }
         };
         self.run(request, 30);
     }
@@ -361,17 +363,18 @@ fn a_rotated_secret_outlasts_deployments_until_its_file_changes() {
             other => panic!("{other:?}"),
         };
     let [leaked, rotated, edited] = ["leaked", "rotated", "edited"].map(&mut payload);
-    let kind = ContentKind::Secret;
+    let kind = FileObjectKind::Secret;
     let with = |mark, payload| DeclaredSet {
-        contents: vec![ContentSpec { kind, name: "key".into(), payload, ..ContentSpec::default() }],
+        file_objects: vec![FileObjectSpec { kind, name: "key".into(), payload, ..FileObjectSpec::default() }],
         ..project(mark, "done", "app")
     };
-    let current =
-        |shop: &Shop| shop.world.state.content_by_name(kind, "key").map(|it| it.current_version().1.payload);
+    let current = |shop: &Shop| {
+        shop.world.state.file_object_by_name(kind, "key").map(|it| it.current_version().1.payload)
+    };
     shop.deploy(with(1, leaked));
-    let rotation = Request::UpdateContent {
+    let rotation = Request::UpdateFileObject {
         kind,
-        content: "key".into(),
+        file_object: "key".into(),
         version: None,
         labels: None,
         payload: Some(rotated),

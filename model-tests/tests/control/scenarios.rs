@@ -1,7 +1,7 @@
 //! Scripts with their output, one file each: `tests/scenarios/*.txt`. Indented lines are output;
 //! `UPDATE_EXPECT=1` rewrites them.
 
-use crate::contents;
+use crate::file_objects;
 use rswarm_control::admission::{NodeUpdate, Request};
 use rswarm_control::ids::TaskId;
 use rswarm_control::model::*;
@@ -90,11 +90,12 @@ pub fn command(world: &mut World, words: &[&str], out: &mut String) -> Result<()
         "why" => crate::why::why(world, name, out)?,
         "events" => crate::why::events(world, name, out)?,
         "rm" => submit(world, Request::RemoveService { service: name.into() })?,
-        "config" => contents::put(world, name, words[2])?,
-        "config-rm" => {
-            submit(world, Request::RemoveContent { kind: ContentKind::Config, content: name.into() })?
-        }
-        "files" => contents::files(world, name, out),
+        "config" => file_objects::put(world, name, words[2])?,
+        "config-rm" => submit(
+            world,
+            Request::RemoveFileObject { kind: FileObjectKind::Config, file_object: name.into() },
+        )?,
+        "files" => file_objects::files(world, name, out),
         "node-rm" => {
             submit(world, Request::RemoveNode { node: name.into(), force: words.contains(&"force") })?
         }
@@ -280,7 +281,7 @@ pub fn described(words: &[&str], mut spec: ServiceSpec) -> ServiceSpec {
                 let is_read_again = key == "config-hup";
                 let on_change =
                     if is_read_again { OnChange::Signal("HUP".into()) } else { OnChange::Restart };
-                task.containers[0].options.configs.push(contents::file(value, on_change));
+                task.containers[0].options.configs.push(file_objects::file(value, on_change));
             }
             "loss" => {
                 task.on_node_loss = Some(match value {

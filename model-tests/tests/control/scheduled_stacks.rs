@@ -54,8 +54,8 @@ impl Shop {
         };
         let set = DeclaredSet {
             owner: "shop".into(),
-            contents: vec![ContentSpec {
-                kind: ContentKind::Secret,
+            file_objects: vec![FileObjectSpec {
+                kind: FileObjectKind::Secret,
                 name: "s3".into(),
                 payload,
                 ..Default::default()
@@ -273,7 +273,7 @@ fn a_plan_shows_schedules_and_stays_valid_while_runs_start() {
 
 #[test]
 fn older_managers_make_a_deployment_fail() {
-    let mut set = DeclaredSet { contents: Vec::new(), ..Shop::new().set };
+    let mut set = DeclaredSet { file_objects: Vec::new(), ..Shop::new().set };
     for object in ["cron job report", "backup policy data"] {
         let error = World::of_level(6)
             .submit(&Request::ApplySet(set.clone()))
@@ -286,7 +286,7 @@ fn older_managers_make_a_deployment_fail() {
 
 #[test]
 fn validation_without_a_cluster_assumes_that_nodes_and_external_credentials_exist() {
-    let mut set = DeclaredSet { contents: Vec::new(), ..Shop::new().set };
+    let mut set = DeclaredSet { file_objects: Vec::new(), ..Shop::new().set };
     set.backups.values_mut().for_each(|it| it.destinations.push("node:n9".into()));
     EmptyCluster::new().and_then(|cluster| cluster.check(set)).expect("a valid set");
 }

@@ -63,8 +63,8 @@ fn set(form: &Form, texts: [PayloadId; 2]) -> DeclaredSet {
         let container = &mut Arc::make_mut(&mut spec.task).containers[0];
         if form.has_config {
             let name = "shop_conf".into();
-            let mode = ContentFile::DEFAULT_MODE;
-            container.options.configs.push(ContentFile { name, mode, ..ContentFile::default() });
+            let mode = FileReference::DEFAULT_MODE;
+            container.options.configs.push(FileReference { name, mode, ..FileReference::default() });
         }
         let back =
             Joined { network: "shop_back".into(), aliases: [format!("alias{number}")].into(), address: None };
@@ -72,12 +72,12 @@ fn set(form: &Form, texts: [PayloadId; 2]) -> DeclaredSet {
         DeclaredService { spec, fields: form.fields.iter().cloned().collect(), networks }
     });
     let payload = texts[usize::from(form.text)];
-    let config = ContentSpec { name: "shop_conf".into(), payload, ..ContentSpec::default() };
+    let config = FileObjectSpec { name: "shop_conf".into(), payload, ..FileObjectSpec::default() };
     DeclaredSet {
         owner: "shop".into(),
         origin: String::new(),
         networks: form.has_network.then(|| NetworkSpec::new("shop_back")).into_iter().collect(),
-        contents: form.has_config.then_some(config).into_iter().collect(),
+        file_objects: form.has_config.then_some(config).into_iter().collect(),
         services: services.collect(),
         prune: form.prune,
         ..Default::default()

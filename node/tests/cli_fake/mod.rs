@@ -1,7 +1,7 @@
 //! A fake daemon with canned responses. The responses for a service depend on its name.
 
 mod backups;
-mod contents;
+mod file_objects;
 
 use rswarm_proto::rpc::{Router, Stream};
 use rswarm_proto::v1 as pb;
@@ -402,32 +402,32 @@ impl Control for FakeDaemon {
         self.store_payload(request)
     }
 
-    async fn create_content(
+    async fn create_file_object(
         &self,
-        request: Request<pb::CreateContentRequest>,
-    ) -> RpcResult<pb::CreateContentResponse> {
-        contents::create(request)
+        request: Request<pb::CreateFileObjectRequest>,
+    ) -> RpcResult<pb::CreateFileObjectResponse> {
+        file_objects::create(request)
     }
 
-    async fn update_content(
+    async fn update_file_object(
         &self,
-        _: Request<pb::UpdateContentRequest>,
-    ) -> RpcResult<pb::UpdateContentResponse> {
-        contents::update()
+        _: Request<pb::UpdateFileObjectRequest>,
+    ) -> RpcResult<pb::UpdateFileObjectResponse> {
+        file_objects::update()
     }
 
-    async fn remove_content(
+    async fn remove_file_object(
         &self,
-        request: Request<pb::RemoveContentRequest>,
-    ) -> RpcResult<pb::RemoveContentResponse> {
-        contents::remove(request)
+        request: Request<pb::RemoveFileObjectRequest>,
+    ) -> RpcResult<pb::RemoveFileObjectResponse> {
+        file_objects::remove(request)
     }
 
-    async fn list_contents(
+    async fn list_file_objects(
         &self,
-        request: Request<pb::ListContentsRequest>,
-    ) -> RpcResult<pb::ListContentsResponse> {
-        contents::list(request)
+        request: Request<pb::ListFileObjectsRequest>,
+    ) -> RpcResult<pb::ListFileObjectsResponse> {
+        file_objects::list(request)
     }
 
     async fn apply_set(&self, request: Request<pb::DeclaredSet>) -> RpcResult<pb::ApplySetResponse> {

@@ -1,6 +1,6 @@
 //! The container options of Kubernetes pods, from the command line to the running process.
 
-use crate::contents::root;
+use crate::file_objects::root;
 use crate::sandbox::{Node, Sandbox, cluster};
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;

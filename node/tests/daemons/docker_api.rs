@@ -435,8 +435,8 @@ configs:
 ";
     fs::write(&file, text).expect("a file");
     let file = file.to_str().expect("a UTF-8 path");
-    let deploy = |content: &str| {
-        fs::write(&site, content).expect("a file");
+    let deploy = |file_object: &str| {
+        fs::write(&site, file_object).expect("a file");
         docker.run(&["stack", "deploy", "--resolve-image", "never", "-c", file, "shop"])
     };
     let config = || get(&nodes[0], "/configs/shop_site")["Spec"]["Data"].clone();

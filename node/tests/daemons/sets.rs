@@ -22,8 +22,9 @@ fn shop(services: Vec<DeclaredService>) -> pb::DeclaredSet {
     let networks = if services.is_empty() { Vec::new() } else { vec![NetworkSpec::new("shop_back")] };
     let owner = "shop".into();
     let origin = "compose.yaml".into();
-    let contents = Vec::new();
-    (&DeclaredSet { owner, origin, networks, contents, services, prune: true, ..Default::default() }).into()
+    let file_objects = Vec::new();
+    (&DeclaredSet { owner, origin, networks, file_objects, services, prune: true, ..Default::default() })
+        .into()
 }
 
 fn apply(node: &Node<'_>, set: pb::DeclaredSet) -> Result<Vec<String>, String> {
@@ -48,7 +49,7 @@ fn a_set_is_planned_applied_and_pruned_atomically() {
     let set = shop(vec![service("shop_db", "rswarm/demo", &[]), service("shop_web", "rswarm/demo", &[])]);
 
     let planned = pb::PlannedRequest { what: Some(What::ApplySet(set.clone())) };
-    let dry_run = node.call(async |mut client| client.diagnostics.rehearse(planned).await);
+    let dry_run = node.call(async |mut client| client.diagnostics.dry_run(planned).await);
     let dry_run = dry_run.expect("the request is accepted").into_inner();
     assert!(dry_run.settled && dry_run.places.len() == 2, "{dry_run:?}");
     assert!(names(node, "service").is_empty(), "a dry run changes nothing");

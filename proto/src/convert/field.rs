@@ -6,7 +6,7 @@ use rswarm_control::model::{
     Toleration,
 };
 use rswarm_control::{
-    ClusterId, ContentId, NetworkId, NodeId, PayloadId, RaftId, ServiceId, TaskId, Timestamp, WallTime,
+    ClusterId, FileObjectId, NetworkId, NodeId, PayloadId, RaftId, ServiceId, TaskId, Timestamp, WallTime,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
@@ -69,7 +69,7 @@ macro_rules! impl_wire_string {
         }
     )+};
 }
-impl_wire_string!(ClusterId, ContentId, NetworkId, NodeId, PayloadId, ServiceId, TaskId);
+impl_wire_string!(ClusterId, FileObjectId, NetworkId, NodeId, PayloadId, ServiceId, TaskId);
 impl_wire_string!(NamedEndpoint, TaskSelector);
 impl_wire_string!(AddressBlock, Constraint, IpAddr, Ipv4Addr, PlacementPreference, Subnet, Taint, Toleration);
 

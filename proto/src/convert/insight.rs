@@ -3,7 +3,7 @@
 use super::{Invalid, OnWire, Problem, choices, field, messages, nested, pair};
 use crate::v1 as pb;
 use rswarm_control::events::{Action, Event, Subject};
-use rswarm_control::model::ContentKind;
+use rswarm_control::model::FileObjectKind;
 use rswarm_control::report::dry_run::changes::{ChangeKind as ChangeAction, ObjectChange, ValueChange};
 use rswarm_control::report::dry_run::difference::Difference;
 use rswarm_control::report::dry_run::{DryRunOutcome, PeakReservation, SlotChange, SlotPlacement};
@@ -33,7 +33,7 @@ impl From<&Event> for pb::Event {
             Subject::Node(id) => (id.to_wire(), None, None),
             Subject::Service(id) => (id.to_wire(), None, None),
             Subject::Network(id) => (id.to_wire(), None, None),
-            Subject::Content { id, .. } => (id.to_wire(), None, None),
+            Subject::FileObject { id, .. } => (id.to_wire(), None, None),
             Subject::Task { task, service, node } => (task.to_wire(), Some(*service), *node),
         };
         Self {
@@ -64,9 +64,11 @@ impl TryFrom<pb::Event> for Event {
             "node" => Subject::Node(field("id", wire.id)?),
             "service" => Subject::Service(field("id", wire.id)?),
             "network" => Subject::Network(field("id", wire.id)?),
-            "config" => Subject::Content { id: field("id", wire.id)?, kind: ContentKind::Config },
-            "secret" => Subject::Content { id: field("id", wire.id)?, kind: ContentKind::Secret },
-            "credential" => Subject::Content { id: field("id", wire.id)?, kind: ContentKind::Credential },
+            "config" => Subject::FileObject { id: field("id", wire.id)?, kind: FileObjectKind::Config },
+            "secret" => Subject::FileObject { id: field("id", wire.id)?, kind: FileObjectKind::Secret },
+            "credential" => {
+                Subject::FileObject { id: field("id", wire.id)?, kind: FileObjectKind::Credential }
+            }
             "container" | "task" => Subject::Task {
                 task: field("id", wire.id)?,
                 service: field("service", wire.service)?,

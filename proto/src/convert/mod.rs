@@ -5,10 +5,10 @@
 mod assignment;
 mod brief;
 mod container;
-mod content;
 mod declared;
 mod delta;
 mod field;
+mod file_object;
 mod health;
 mod insight;
 mod load;

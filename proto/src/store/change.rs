@@ -39,7 +39,7 @@ impl OnWire<Option<wire::declare::Object>> for Object {
         match self {
             Self::Service(id) => Some(wire::declare::Object::Service(id.to_wire())),
             Self::Network(id) => Some(wire::declare::Object::Network(id.to_wire())),
-            Self::Content(id) => Some(wire::declare::Object::Content(id.to_wire())),
+            Self::FileObject(id) => Some(wire::declare::Object::FileObject(id.to_wire())),
             Self::Cluster | Self::Node(_) | Self::Task(_) => None,
         }
     }
@@ -48,7 +48,7 @@ impl OnWire<Option<wire::declare::Object>> for Object {
         match wire.ok_or(Problem::Missing)? {
             wire::declare::Object::Service(id) => field("service", id).map(Self::Service),
             wire::declare::Object::Network(id) => field("network", id).map(Self::Network),
-            wire::declare::Object::Content(id) => field("content", id).map(Self::Content),
+            wire::declare::Object::FileObject(id) => field("content", id).map(Self::FileObject),
         }
     }
 }
@@ -61,7 +61,7 @@ impl OnWire<Option<disk::RequestResult>> for RequestResult {
             Self::Service(id) => Some(What::Service(id.to_wire())),
             Self::Network(id) => Some(What::Network(id.to_wire())),
             Self::Node(id) => Some(What::Node(id.to_wire())),
-            Self::Content(id) => Some(What::Content(id.to_wire())),
+            Self::FileObject(id) => Some(What::FileObject(id.to_wire())),
             Self::Payload(id) => Some(What::Payload(id.to_wire())),
             Self::Session { epoch } => Some(What::Session(*epoch)),
         };
@@ -75,7 +75,7 @@ impl OnWire<Option<disk::RequestResult>> for RequestResult {
             Some(What::Service(id)) => field("service", id).map(Self::Service),
             Some(What::Network(id)) => field("network", id).map(Self::Network),
             Some(What::Node(id)) => field("node", id).map(Self::Node),
-            Some(What::Content(id)) => field("content", id).map(Self::Content),
+            Some(What::FileObject(id)) => field("content", id).map(Self::FileObject),
             Some(What::Payload(id)) => field("payload", id).map(Self::Payload),
             Some(What::Session(epoch)) => Ok(Self::Session { epoch }),
         }

@@ -68,7 +68,7 @@ fn valid<T: Any>(mut value: T) -> T {
             claimed(claims);
         }
     });
-    make_valid(&mut value, |content: &mut Content| _ = content.versions.entry(1).or_default());
+    make_valid(&mut value, |object: &mut FileObject| _ = object.versions.entry(1).or_default());
     make_valid(&mut value, |network: &mut NetworkSpec| {
         network.prefix.take_if(|bits| *bits == 0);
         network.mtu.take_if(|bytes| *bytes == 0);
@@ -88,7 +88,7 @@ fn valid<T: Any>(mut value: T) -> T {
         snapshot.requests.iter_mut().for_each(|(_, at, _)| *at = Timestamp(1));
         rename(&mut snapshot.services, |service| &mut service.spec.name);
         rename(&mut snapshot.networks, |network| &mut network.name);
-        rename(&mut snapshot.contents, |content| &mut content.name);
+        rename(&mut snapshot.file_objects, |object| &mut object.name);
     });
     value
 }

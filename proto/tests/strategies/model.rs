@@ -5,13 +5,13 @@ use proptest::collection::{btree_map, btree_set, vec};
 use proptest::prelude::*;
 use rswarm_control::model::*;
 use rswarm_control::{
-    ClusterId, ContentId, NetworkId, NodeId, PayloadId, RaftId, ServiceId, TaskId, Timestamp, WallTime,
+    ClusterId, FileObjectId, NetworkId, NodeId, PayloadId, RaftId, ServiceId, TaskId, Timestamp, WallTime,
 };
 use std::net::Ipv4Addr;
 
 samples! {
     ClusterId = wrapped(ClusterId);
-    ContentId = wrapped(ContentId);
+    FileObjectId = wrapped(FileObjectId);
     NetworkId = wrapped(NetworkId);
     NodeId = wrapped(NodeId);
     PayloadId = wrapped(PayloadId);

@@ -36,7 +36,7 @@ structs! {
 
 samples! {
     RequestId = any::<u128>().prop_map(RequestId);
-    Object = prop_oneof![wrapped(Object::Service), wrapped(Object::Network), wrapped(Object::Content)];
+    Object = prop_oneof![wrapped(Object::Service), wrapped(Object::Network), wrapped(Object::FileObject)];
     Subject = prop_oneof![
         Just(Subject::Swarm),
         Just(Subject::CronJob),

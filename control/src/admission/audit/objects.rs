@@ -60,15 +60,19 @@ impl AuditRecordBuilder<'_> {
             Change::RemoveNetwork { network } => {
                 self.network_record("network.remove", &network.to_string(), "")
             }
-            Change::CreateContent(content) => {
-                self.object_record(&format!("{}.create", content.kind.word()), &content.name, "")
+            Change::CreateFileObject(file_object) => {
+                self.object_record(&format!("{}.create", file_object.kind.word()), &file_object.name, "")
             }
-            Change::UpdateContent { content, .. } => {
-                self.content_record(state.content(*content)?.kind, "update", &content.to_string())
-            }
-            Change::RemoveContent { content, .. } => {
-                self.content_record(state.content(*content)?.kind, "remove", &content.to_string())
-            }
+            Change::UpdateFileObject { file_object, .. } => self.file_object_record(
+                state.file_object(*file_object)?.kind,
+                "update",
+                &file_object.to_string(),
+            ),
+            Change::RemoveFileObject { file_object, .. } => self.file_object_record(
+                state.file_object(*file_object)?.kind,
+                "remove",
+                &file_object.to_string(),
+            ),
             Change::PutManifest(manifest) if manifest.kind == Manifest::DELETED_WORKLOAD => return None,
             Change::RemoveManifest { kind, .. } if kind == Manifest::DELETED_WORKLOAD => return None,
             Change::PutManifest(manifest) if self.is_edited(manifest) => {

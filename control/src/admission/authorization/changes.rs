@@ -4,7 +4,7 @@ use super::request::service_name;
 use super::specs;
 use crate::admission::host_access::{Guard, check_volume_use};
 use crate::admission::manifests;
-use crate::ids::{ContentId, NetworkId, ServiceId};
+use crate::ids::{FileObjectId, NetworkId, ServiceId};
 use crate::model::{ALL_NAMESPACES, ServiceSpec, namespace_of};
 use crate::rejection::Rejection;
 use crate::rules::access::Action;
@@ -36,8 +36,10 @@ fn authorize_change(guard: &Guard<'_>, action: Action, change: &mut Change) -> R
     let authorize_service =
         |id: ServiceId| service_name(state, &id.to_string()).map_or(Ok(()), |name| authorize_name(&name));
     let authorize_network = |id: NetworkId| state.network(id).map_or(Ok(()), |it| authorize_name(&it.name));
-    let authorize_content = |id: ContentId| {
-        state.content(id).map_or(Ok(()), |it| authorize_name(&it.name).and_then(|()| guard.check_content(it)))
+    let authorize_file_object = |id: FileObjectId| {
+        state
+            .file_object(id)
+            .map_or(Ok(()), |it| authorize_name(&it.name).and_then(|()| guard.check_file_object(it)))
     };
     match change {
         Change::Once { .. } | Change::AddPayload(_) | Change::TouchNamespace { .. } => Ok(()),
@@ -131,18 +133,19 @@ fn authorize_change(guard: &Guard<'_>, action: Action, change: &mut Change) -> R
         | Change::RemoveNetwork { network }
         | Change::LabelNetwork { network, .. }
         | Change::Declare { object: Object::Network(network), .. } => authorize_network(*network),
-        Change::CreateContent(content) => {
-            authorize_name(&content.name)?;
-            guard.check_content(content)?;
-            guard.check_payloads(&[content.current_version().1.payload])
+        Change::CreateFileObject(file_object) => {
+            authorize_name(&file_object.name)?;
+            guard.check_file_object(file_object)?;
+            guard.check_payloads(&[file_object.current_version().1.payload])
         }
-        Change::UpdateContent { content, labels, payload, .. } => {
-            authorize_content(*content)?;
+        Change::UpdateFileObject { file_object, labels, payload, .. } => {
+            authorize_file_object(*file_object)?;
             guard.check_labels(labels)?;
             guard.check_payloads(payload.as_slice())
         }
-        Change::RemoveContent { content, .. } | Change::Declare { object: Object::Content(content), .. } => {
-            authorize_content(*content)
+        Change::RemoveFileObject { file_object, .. }
+        | Change::Declare { object: Object::FileObject(file_object), .. } => {
+            authorize_file_object(*file_object)
         }
         // These changes require a cluster admin. They come only from the cluster itself, or from requests that skip
         // per-change authorization.
@@ -196,7 +199,10 @@ fn authorize_change(guard: &Guard<'_>, action: Action, change: &mut Change) -> R
 /// Authorizes each backup policy whose spec or credentials `changes` would modify. Credentials matter because they can
 /// specify the backup server, and can change with or without the policy.
 fn check_backup_policies(guard: &Guard<'_>, changes: &[Change], now: Timestamp) -> Result<(), Rejection> {
-    if !changes.iter().any(|it| matches!(it, Change::SetBackupPolicy { .. } | Change::UpdateContent { .. })) {
+    if !changes
+        .iter()
+        .any(|it| matches!(it, Change::SetBackupPolicy { .. } | Change::UpdateFileObject { .. }))
+    {
         return Ok(());
     }
     let before = guard.state;

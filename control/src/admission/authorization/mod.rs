@@ -89,7 +89,7 @@ fn check_response(
     let name = match response {
         RequestResult::Service(id) => state.service(id).map(|it| &it.spec.name),
         RequestResult::Network(id) => state.network(id).map(|it| &it.name),
-        RequestResult::Content(id) => state.content(id).map(|it| &it.name),
+        RequestResult::FileObject(id) => state.file_object(id).map(|it| &it.name),
         RequestResult::Done
         | RequestResult::Payload(_)
         | RequestResult::Node(_)

@@ -2,7 +2,7 @@
 
 use super::errors::visible_state;
 use crate::admission::{
-    BackupAction, CronAction, DataPolicy, ProjectAction, Rejection, Request, find_content, find_network,
+    BackupAction, CronAction, DataPolicy, ProjectAction, Rejection, Request, find_file_object, find_network,
     find_service,
 };
 use crate::model::{ALL_NAMESPACES, namespace_of};
@@ -102,12 +102,13 @@ pub(super) fn authorize(state: &State, caller: &Caller, request: &Request) -> Au
             action.authorize(state, caller, network, namespace).map(|()| None)
         }
         Request::AddPayload(_) => {
-            caller.require_in_scope(Action::WriteContent).map(|()| Some(Action::WriteContent))
+            caller.require_in_scope(Action::WriteFileObject).map(|()| Some(Action::WriteFileObject))
         }
-        Request::CreateContent(spec) => authorize_name(Action::WriteContent, &spec.name),
-        Request::UpdateContent { kind, content, .. } | Request::RemoveContent { kind, content } => {
-            authorize_object(state, caller, Action::WriteContent, content, |state| {
-                Ok(find_content(state, *kind, content)?.name.clone())
+        Request::CreateFileObject(spec) => authorize_name(Action::WriteFileObject, &spec.name),
+        Request::UpdateFileObject { kind, file_object, .. }
+        | Request::RemoveFileObject { kind, file_object } => {
+            authorize_object(state, caller, Action::WriteFileObject, file_object, |state| {
+                Ok(find_file_object(state, *kind, file_object)?.name.clone())
             })
         }
         Request::ChangeAccounts(action) => accounts::authorize(state, caller, action).map(|()| None),

@@ -69,6 +69,6 @@ fn absorb(release: &mut Release, earlier: Release) {
     release.versions.retain(|name, version| earlier.versions.get(name) == Some(version));
     release.other_sources.extend(earlier.other_sources);
     release.adopted.extend(earlier.adopted);
-    release.adopted_contents.splice(..0, earlier.adopted_contents);
-    release.overwritten_contents.splice(..0, earlier.overwritten_contents);
+    release.adopted_file_objects.splice(..0, earlier.adopted_file_objects);
+    release.overwritten_file_objects.splice(..0, earlier.overwritten_file_objects);
 }

@@ -3,7 +3,7 @@
 
 use super::settings::Setting;
 use super::{Guard, HostAccess};
-use crate::model::{BackupPolicy, ContentKind, namespace_of};
+use crate::model::{BackupPolicy, FileObjectKind, namespace_of};
 use crate::reconcile::backups::{Credentials, Destination, credentials_file};
 use crate::rejection::Rejection;
 use crate::rules::access::{Action, Caller};
@@ -25,8 +25,8 @@ pub fn check_backup_credentials(state: &State, caller: &Caller, secret: &str) ->
         return Ok(());
     }
     caller.require(Action::WriteBackup, namespace_of(secret))?;
-    let content = state.content_by_name(ContentKind::Secret, secret);
-    content.map_or(Ok(()), |content| Guard::new(state, caller).check_content_use(content))
+    let file_object = state.file_object_by_name(FileObjectKind::Secret, secret);
+    file_object.map_or(Ok(()), |file_object| Guard::new(state, caller).check_file_object_use(file_object))
 }
 
 /// Checks that a caller may make daemons connect to a destination. Nodes, AWS and the servers that the namespace's

@@ -33,7 +33,7 @@ classify! {
     Ulimit { checked: hard; harmless: soft; }
     Device { checked: source; harmless: target access; }
     LogDriver { checked: name; harmless: options; }
-    ContentFile { checked: payload target; harmless: content name version uid gid mode template on_change as_env; }
+    FileReference { checked: payload target; harmless: file_object name version uid gid mode template on_change as_env; }
     VolumeSpec { checked: options; harmless: labels; }
     Upload { checked: ; harmless: path digest bytes is_file on_conflict sequence; }
     EnvVar { checked: ; harmless: name value; }
@@ -80,7 +80,7 @@ classify! {
         harmless: omits_networks omits_digest omits_platforms omits_versions has_legacy_networks updates differences;
     }
     DeclaredSet {
-        checked: autoscale contents services backups;
+        checked: autoscale file_objects services backups;
         harmless: owner origin networks prune compose keep ignores_dependencies recreates cron_jobs source edited_release
             awaited;
     }
@@ -89,7 +89,7 @@ classify! {
     // `create_paths` is harmless: it applies only to bind mounts, which are checked separately.
     ComposeProject { checked: ; harmless: node create_paths anonymous_generation; }
     NetworkSpec { checked: ; harmless: name labels subnet prefix gateway mtu attachable internal isolated ip_range; }
-    ContentSpec { checked: name labels payload; harmless: kind template; }
+    FileObjectSpec { checked: name labels payload; harmless: kind template; }
     CronSpec { checked: ; harmless: schedule overlap catch_up spread keep_successful keep_failed at_most_once; }
     // `max` is checked because the priority check takes the maximum replica count into account.
     AutoscalePolicy {

@@ -2,8 +2,8 @@
 //! admin or a namespace exception, and so does controlling a service that has them. See `docs/host-access.md`.
 
 mod backups;
-mod contents;
 mod fields;
+mod file_objects;
 mod guard;
 mod settings;
 mod volumes;

@@ -138,7 +138,7 @@ fn options_host_access(options: &RuntimeOptions) -> impl Iterator<Item = Setting
 
 fn container_host_access(container: &ContainerSpec) -> impl Iterator<Item = Setting> {
     let is_annotation = |key: &&String| RUNTIME_ANNOTATIONS.iter().any(|prefix| key.starts_with(prefix));
-    let files = container.options.content_files().map(|(kind, file)| file.path(kind));
+    let files = container.options.file_references().map(|(kind, file)| file.path(kind));
     let targets = container.mounts.iter().map(|mount| mount.target().to_owned());
     let hooks = container.options.post_start.iter().chain(&container.options.pre_stop);
     let extra =

@@ -1,10 +1,10 @@
 //! An apply set adopts existing objects that belong to no stack. Its release records their earlier state, so that a
 //! rollback restores them as standalone objects instead of removing them.
 
-use super::super::{Rejection, RequestOptions, content, service};
+use super::super::{Rejection, RequestOptions, file_object, service};
 use super::{Done, OwnedObjects};
 use crate::model::{
-    BackupPolicy, Content, ContentSpec, CronJob, Declaration, DeclaredSet, Network, Release, Revision,
+    BackupPolicy, CronJob, Declaration, DeclaredSet, FileObject, FileObjectSpec, Network, Release, Revision,
     STACK_LABEL, Service,
 };
 use crate::reconcile::history;
@@ -17,14 +17,17 @@ pub(super) enum AdoptedObject {
     /// A service with its revision from before the adoption, if that is still in its history.
     Service(Arc<Service>, Option<Box<Revision>>),
     /// A secret or config with its earlier labels and data.
-    Content(Arc<Content>, ContentSpec),
+    FileObject(Arc<FileObject>, FileObjectSpec),
     Network(Arc<Network>),
     CronJob(Arc<CronJob>),
     Backup(Arc<BackupPolicy>),
 }
 
-/// The values of [`Release::adopted`] and [`Release::adopted_contents`] for a set that is applied to `before`.
-pub(super) fn record_adopted(before: &State, set: &DeclaredSet) -> (BTreeMap<String, u64>, Vec<ContentSpec>) {
+/// The values of [`Release::adopted`] and [`Release::adopted_file_objects`] for a set that is applied to `before`.
+pub(super) fn record_adopted(
+    before: &State,
+    set: &DeclaredSet,
+) -> (BTreeMap<String, u64>, Vec<FileObjectSpec>) {
     let names = || set.services.iter().map(|it| &it.spec.name);
     let services = names().filter_map(|it| before.service_by_name(it)).filter(|it| it.declaration.is_none());
     let mut adopted =
@@ -33,20 +36,21 @@ pub(super) fn record_adopted(before: &State, set: &DeclaredSet) -> (BTreeMap<Str
     let networks = networks.filter(|it| it.declaration.is_none() && !it.is_default());
     let cron_jobs = names().filter_map(|it| before.cron_job(it)).filter(|it| it.declaration.is_none());
     let backups = set.backups.keys().filter_map(|it| before.backup_policy(it));
-    let contents = set.contents.iter().filter_map(|it| before.content_by_name(it.kind, &it.name));
-    let contents = Vec::from_iter(contents.filter(|it| it.declaration.is_none()).map(|it| ContentSpec {
-        kind: it.kind,
-        name: it.name.clone(),
-        labels: it.labels.clone(),
-        template: it.template,
-        payload: it.current_version().1.payload,
-    }));
+    let file_objects = set.file_objects.iter().filter_map(|it| before.file_object_by_name(it.kind, &it.name));
+    let file_objects =
+        Vec::from_iter(file_objects.filter(|it| it.declaration.is_none()).map(|it| FileObjectSpec {
+            kind: it.kind,
+            name: it.name.clone(),
+            labels: it.labels.clone(),
+            template: it.template,
+            payload: it.current_version().1.payload,
+        }));
     let other_objects = (networks.map(|it| format!("network {}", it.name)))
         .chain(cron_jobs.map(|it| format!("cron job {}", it.name)))
         .chain(backups.filter(|it| it.declaration.is_none()).map(|it| format!("backup policy {}", it.volume)))
-        .chain(contents.iter().map(|it| format!("{} {}", it.kind, it.name)));
+        .chain(file_objects.iter().map(|it| format!("{} {}", it.kind, it.name)));
     adopted.extend(other_objects.map(|it| (it, 0)));
-    (adopted, contents)
+    (adopted, file_objects)
 }
 
 /// Removes from `removable`, and returns, the objects that were adopted after release `to` and that `set` does not
@@ -69,19 +73,22 @@ pub(super) fn extract_adopted(
     let is_declared = |name: &str| set.services.iter().any(|it| it.spec.name == name);
     let mut adopted = Vec::new();
     let mut unrestored = BTreeSet::new();
-    for content in &removable.contents {
-        let is_same = |it: &&ContentSpec| (it.kind, &it.name) == (content.kind, &content.name);
-        if let Some((release, _)) = adoption(content.kind.word(), &content.name)
-            && let Some(earlier) = release.adopted_contents.iter().find(is_same)
-            && !set.contents.iter().any(|it| is_same(&it))
+    for file_object in &removable.file_objects {
+        let is_same = |it: &&FileObjectSpec| (it.kind, &it.name) == (file_object.kind, &file_object.name);
+        if let Some((release, _)) = adoption(file_object.kind.word(), &file_object.name)
+            && let Some(earlier) = release.adopted_file_objects.iter().find(is_same)
+            && !set.file_objects.iter().any(|it| is_same(&it))
         {
             // Restore the pre-adoption data only if the current data came from a deployment, so that a later manual
             // update is kept.
-            let current = content.current_version().1.payload;
-            let mut deployed = later_releases.iter().flat_map(|it| &it.set.contents).filter(is_same);
+            let current = file_object.current_version().1.payload;
+            let mut deployed = later_releases.iter().flat_map(|it| &it.set.file_objects).filter(is_same);
             let is_deployed = deployed.any(|it| state.has_same_data(it.payload, current));
             let payload = if is_deployed { earlier.payload } else { current };
-            adopted.push(AdoptedObject::Content(content.clone(), ContentSpec { payload, ..earlier.clone() }));
+            adopted.push(AdoptedObject::FileObject(
+                file_object.clone(),
+                FileObjectSpec { payload, ..earlier.clone() },
+            ));
         }
     }
     for service in removable.services.iter().filter(|it| !is_declared(&it.spec.name)) {
@@ -112,10 +119,12 @@ pub(super) fn extract_adopted(
     for object in &adopted {
         match object {
             AdoptedObject::Service(service, _) => removable.services.retain(|it| it.id != service.id),
-            AdoptedObject::Content(content, _) => removable.contents.retain(|it| it.id != content.id),
+            AdoptedObject::FileObject(file_object, _) => {
+                removable.file_objects.retain(|it| it.id != file_object.id)
+            }
             AdoptedObject::Backup(policy) => {
                 removable.backups.retain(|it| it.volume != policy.volume);
-                removable.contents.retain(|it| it.name != policy.spec.credentials);
+                removable.file_objects.retain(|it| it.name != policy.spec.credentials);
             }
             AdoptedObject::Network(_) | AdoptedObject::CronJob(_) => {}
         }
@@ -158,10 +167,11 @@ impl AdoptedObject {
                 }
                 (service::update_spec(state, service, spec)?.0, Object::Service(service.id))
             }
-            Self::Content(content, ContentSpec { kind, labels, payload, .. }) => {
-                let id = content.id.to_string();
-                let (changes, _) = content::update(state, *kind, &id, None, Some(labels), Some(*payload))?;
-                (changes, Object::Content(content.id))
+            Self::FileObject(file_object, FileObjectSpec { kind, labels, payload, .. }) => {
+                let id = file_object.id.to_string();
+                let (changes, _) =
+                    file_object::update(state, *kind, &id, None, Some(labels), Some(*payload))?;
+                (changes, Object::FileObject(file_object.id))
             }
             Self::Network(network) => {
                 let mut labels = network.labels.clone();

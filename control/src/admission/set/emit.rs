@@ -3,7 +3,7 @@
 use super::super::{Rejection, data_guard, handover, pending};
 use super::draft::{Draft, Entry, ServiceIntent};
 use super::removal;
-use crate::ids::{ContentId, ServiceId};
+use crate::ids::{FileObjectId, ServiceId};
 use crate::model::{Declaration, Endpoint, HttpRoute, PendingSpec, PublishedPort, Service, ServiceSpec};
 use crate::reconcile::allocator;
 use crate::state::{Change, Object, State, Transaction};
@@ -64,10 +64,10 @@ impl<'a> Emitter<'a> {
                     Change::ShortenStop { service, .. } if self.is_gated(*service) => {}
                     Change::Declare { object: Object::Service(id), declaration }
                         if self.is_redundant(*id, declaration) => {}
-                    Change::RemoveContent { content, .. } if self.is_in_use(*content) => {
+                    Change::RemoveFileObject { file_object, .. } if self.is_in_use(*file_object) => {
                         let declaration =
-                            draft.before.content(*content).and_then(|old| old.declaration.as_ref());
-                        self.push(removal::abandon(Object::Content(*content), declaration))?
+                            draft.before.file_object(*file_object).and_then(|old| old.declaration.as_ref());
+                        self.push(removal::abandon(Object::FileObject(*file_object), declaration))?
                     }
                     change => self.push(change.clone())?,
                 },
@@ -245,9 +245,9 @@ impl<'a> Emitter<'a> {
     }
 
     /// Whether a service still has a secret or config, because the update that drops it waits.
-    fn is_in_use(&self, content: ContentId) -> bool {
+    fn is_in_use(&self, file_object: FileObjectId) -> bool {
         let state = &self.transaction.state;
-        state.stores_history() && state.content_user(content).is_some()
+        state.stores_history() && state.file_object_user(file_object).is_some()
     }
 
     fn is_gated(&self, id: ServiceId) -> bool {

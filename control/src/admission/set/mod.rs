@@ -224,15 +224,17 @@ fn validate_set(state: &State, set: &DeclaredSet) -> Result<(), Rejection> {
     if set.origin.len() > ORIGIN_BYTES_MAX {
         return validate::invalid(format!("origin: must not exceed {ORIGIN_BYTES_MAX} bytes"));
     }
-    let count = set.networks.len() + set.contents.len() + set.services.len() + set.backups.len();
+    let count = set.networks.len() + set.file_objects.len() + set.services.len() + set.backups.len();
     if count > OBJECTS_MAX {
         return validate::invalid(format!("the stack has too many objects: {count} (maximum {OBJECTS_MAX})"));
     }
     let networks = set.networks.iter().map(|network| ("network", &network.name));
-    let contents = set.contents.iter().map(|content| (content.kind.word(), &content.name));
+    let file_objects =
+        set.file_objects.iter().map(|file_object| (file_object.kind.word(), &file_object.name));
     let services = set.services.iter().map(|service| ("service", &service.spec.name));
     let mut seen = BTreeSet::new();
-    if let Some((kind, name)) = networks.chain(contents).chain(services).find(|object| !seen.insert(*object))
+    if let Some((kind, name)) =
+        networks.chain(file_objects).chain(services).find(|object| !seen.insert(*object))
     {
         return validate::invalid(format!("{kind} {name} is declared twice"));
     }

@@ -16,12 +16,11 @@ pub(super) fn record(after: &State, set: &DeclaredSet) -> BTreeMap<String, Decla
         .map(|service| (ObjectRef::new(ObjectKind::Service, &service.spec.name), &service.declaration));
     let cron_jobs =
         owned.cron_jobs.iter().map(|job| (ObjectRef::new(ObjectKind::CronJob, &job.name), &job.declaration));
-    let contents = owned
-        .contents
-        .iter()
-        .map(|content| (ObjectRef::new(content.kind.into(), &content.name), &content.declaration));
+    let file_objects = owned.file_objects.iter().map(|file_object| {
+        (ObjectRef::new(file_object.kind.into(), &file_object.name), &file_object.declaration)
+    });
 
-    let others = services.chain(cron_jobs).chain(contents).filter_map(|(object, declaration)| {
+    let others = services.chain(cron_jobs).chain(file_objects).filter_map(|(object, declaration)| {
         let declaration = declaration.as_ref().filter(|_| after.stores_history())?;
         let has_tasks = matches!(object.kind, ObjectKind::Service | ObjectKind::CronJob);
         let differs = declaration.source_kind() != set.source_kind()
@@ -59,9 +58,9 @@ fn reference(state: &State, object: Object) -> Option<ObjectRef<'_>> {
         Object::Service(id) => {
             state.service(id).map(|service| ObjectRef::new(ObjectKind::Service, &service.spec.name))
         }
-        Object::Content(id) => {
-            state.content(id).map(|content| ObjectRef::new(content.kind.into(), &content.name))
-        }
+        Object::FileObject(id) => state
+            .file_object(id)
+            .map(|file_object| ObjectRef::new(file_object.kind.into(), &file_object.name)),
         _ => None,
     }
 }

@@ -1,7 +1,7 @@
 //! Groups objects by the stack or other apply set that owns them.
 
 use crate::model::{
-    BackupPolicy, Content, ContentKind, CronJob, Declaration, DeclaredSet, Labels, Network,
+    BackupPolicy, CronJob, Declaration, DeclaredSet, FileObject, FileObjectKind, Labels, Network,
     ONE_OFF_STACK_LABEL, ObjectKind, ObjectRef, STACK_LABEL, Service, ServiceSpec, Source, sibling,
 };
 use crate::state::State;
@@ -16,7 +16,7 @@ pub struct OwnedObjects {
     /// The networks, by id, excluding those that will be removed once their last task stops.
     pub networks: Vec<Arc<Network>>,
     /// The secrets and configs, by id.
-    pub contents: Vec<Arc<Content>>,
+    pub file_objects: Vec<Arc<FileObject>>,
     /// The cron jobs, by name.
     pub cron_jobs: Vec<Arc<CronJob>>,
     /// The backup policies, by volume.
@@ -39,9 +39,11 @@ pub fn objects_by_owner(state: &State) -> BTreeMap<String, OwnedObjects> {
             owners.entry(owner).or_default().networks.push(network.clone());
         }
     }
-    for content in state.contents() {
-        if let Some(owner) = resolve_owner(&content.name, content.declaration.as_ref(), &content.labels) {
-            owners.entry(owner).or_default().contents.push(content.clone());
+    for file_object in state.file_objects() {
+        if let Some(owner) =
+            resolve_owner(&file_object.name, file_object.declaration.as_ref(), &file_object.labels)
+        {
+            owners.entry(owner).or_default().file_objects.push(file_object.clone());
         }
     }
     for cron in state.cron_jobs() {
@@ -114,7 +116,7 @@ impl OwnedObjects {
         self.services.retain(|service| service.declaration.as_ref().is_some_and(is_own));
         self.cron_jobs.retain(|cron| cron.declaration.as_ref().is_some_and(is_own));
         self.networks.retain(|network| network.declaration.is_some());
-        self.contents.retain(|content| content.declaration.as_ref().is_some_and(is_own));
+        self.file_objects.retain(|file_object| file_object.declaration.as_ref().is_some_and(is_own));
         self
     }
 
@@ -128,17 +130,19 @@ impl OwnedObjects {
             service_specs.chain(cron_jobs.iter().map(|cron| &cron.job))
         };
         for policy in self.backups.extract_if(.., |it| specs().any(|spec| mounts_volume(spec, &it.volume))) {
-            self.contents.retain(|it| it.kind != ContentKind::Secret || it.name != policy.spec.credentials);
+            self.file_objects
+                .retain(|it| it.kind != FileObjectKind::Secret || it.name != policy.spec.credentials);
         }
         self.networks.retain(|network| !specs().any(|spec| spec.task.networks.contains(&network.id)));
-        self.contents.retain(|content| !specs().any(|spec| spec.uses_content(content.id)));
+        self.file_objects.retain(|file_object| !specs().any(|spec| spec.uses_file_object(file_object.id)));
         self
     }
 
     pub(super) fn retain(&mut self, keep: impl Fn(ObjectRef<'_>) -> bool) {
         self.services.retain(|service| keep(ObjectRef::new(ObjectKind::Service, &service.spec.name)));
         self.networks.retain(|network| keep(ObjectRef::new(ObjectKind::Network, &network.name)));
-        self.contents.retain(|content| keep(ObjectRef::new(content.kind.into(), &content.name)));
+        self.file_objects
+            .retain(|file_object| keep(ObjectRef::new(file_object.kind.into(), &file_object.name)));
         self.cron_jobs.retain(|job| keep(ObjectRef::new(ObjectKind::CronJob, &job.name)));
         self.backups.retain(|policy| keep(ObjectRef::new(ObjectKind::BackupPolicy, &policy.volume)));
     }

@@ -257,7 +257,7 @@ fn down(
     let unrelated = owned.clone().without_services(&removed);
     let mut objects = owned.without_services(&left);
     objects.networks.retain(|network| !unrelated.networks.contains(network));
-    objects.contents.retain(|content| !unrelated.contents.contains(content));
+    objects.file_objects.retain(|file_object| !unrelated.file_objects.contains(file_object));
     objects.backups.retain(|policy| !unrelated.backups.contains(policy));
     remove(state, change, &objects, now)
 }

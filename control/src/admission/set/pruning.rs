@@ -82,10 +82,15 @@ pub(crate) fn deferred_removals(state: &State, release: &Release, now: Timestamp
     if !release.set.prune || has_pruned {
         return Vec::new();
     }
-    let without_contents = |_| {
-        remove(state, release, &OwnedObjects { contents: Vec::new(), ..dropped_objects(state, release) }, now)
+    let without_file_objects = |_| {
+        remove(
+            state,
+            release,
+            &OwnedObjects { file_objects: Vec::new(), ..dropped_objects(state, release) },
+            now,
+        )
     };
-    prune(state, release, now).or_else(without_contents).unwrap_or_default()
+    prune(state, release, now).or_else(without_file_objects).unwrap_or_default()
 }
 
 /// Removes the objects that a release has dropped.

@@ -1,9 +1,9 @@
 //! Releases: each apply set that changes something is recorded, so that the cluster can roll back to it.
 
 use super::{DeclaredSet, Done, OwnedObjects, object_outcomes};
-use crate::ids::{ContentId, PayloadId};
+use crate::ids::{FileObjectId, PayloadId};
 use crate::model::{
-    ContentKind, DeclaredService, ObjectKind, ObjectRef, Release, ReleaseOutcome, Service, ServiceSpec,
+    DeclaredService, FileObjectKind, ObjectKind, ObjectRef, Release, ReleaseOutcome, Service, ServiceSpec,
     Source, qualify, same_namespace,
 };
 use crate::reconcile::history;
@@ -42,9 +42,9 @@ pub(super) fn record(
     }
     let mut versions = inherit_specs(&mut set.services[declared_count..], before, &set.owner);
     if let Some(target) = target {
-        history::contents::record_reverted(before, target, &mut set.contents);
+        history::file_objects::record_reverted(before, target, &mut set.file_objects);
     }
-    let overwritten = history::contents::overwritten(before, after, &set);
+    let overwritten = history::file_objects::overwritten(before, after, &set);
     let unnamed = set.services[declared_count..].iter().map(|service| service.spec.name.clone()).collect();
     // An orphaned migration is still one after a rollback to this release.
     let omitted = set.services[declared_count..]
@@ -53,10 +53,10 @@ pub(super) fn record(
     let one_shots = omitted.filter(|service| one_shot::is_one_shot(before, service));
     set.awaited
         .extend(one_shots.filter(|service| service.may_complete()).map(|service| service.spec.name.clone()));
-    let contents: BTreeSet<(ContentKind, String)> =
-        set.contents.iter().map(|content| (content.kind, content.name.clone())).collect();
+    let file_objects: BTreeSet<(FileObjectKind, String)> =
+        set.file_objects.iter().map(|file_object| (file_object.kind, file_object.name.clone())).collect();
     for service in &mut set.services {
-        pin_versions(after, &contents, &mut service.spec);
+        pin_versions(after, &file_objects, &mut service.spec);
         if let Some(applied) = OwnedObjects::declared_spec(after, &service.spec.name) {
             // Store the values now in effect, for rollbacks to this release. This cannot fail: the set was admitted.
             let _ = hidden::restore_redacted(&mut service.spec, Some(applied));
@@ -70,7 +70,7 @@ pub(super) fn record(
         |name: &str| before.service_by_name(name).is_some_and(|service| service.has_manifest());
     versions.retain(|name, _| before.stores_history() && !has_manifest(name));
     let number = last.map_or(0, |last| last.number) + 1;
-    let (outcome, changes, unnamed, (adopted, adopted_contents), overwritten_contents) =
+    let (outcome, changes, unnamed, (adopted, adopted_file_objects), overwritten_file_objects) =
         if before.feature_level() >= level::ROLLOUTS {
             (Some(ReleaseOutcome::InProgress), changes, unnamed, adoption, overwritten)
         } else {
@@ -92,8 +92,8 @@ pub(super) fn record(
         unnamed,
         manifests: Vec::new(),
         adopted,
-        adopted_contents,
-        overwritten_contents,
+        adopted_file_objects,
+        overwritten_file_objects,
         versions,
         withdrawn_services: BTreeSet::new(),
         files_digest: String::new(),
@@ -151,8 +151,8 @@ fn add_omitted_objects(set: &mut DeclaredSet, last: &DeclaredSet, after: &State)
     owned.services.retain(|existing| !declared.contains(&existing.spec.name));
     owned.cron_jobs.retain(|existing| !declared.contains(&existing.name));
     owned.networks.retain(|existing| !set.networks.iter().any(|declared| declared.name == existing.name));
-    owned.contents.retain(|existing| {
-        !set.contents
+    owned.file_objects.retain(|existing| {
+        !set.file_objects
             .iter()
             .any(|declared| (declared.kind, &declared.name) == (existing.kind, &existing.name))
     });
@@ -176,14 +176,14 @@ fn add_omitted_objects(set: &mut DeclaredSet, last: &DeclaredSet, after: &State)
     let networks =
         networks.filter(|previous| owned.networks.iter().any(|existing| existing.name == previous.name));
     set.networks.extend(networks.cloned());
-    let contents = last.contents.iter().filter(|previous| {
+    let file_objects = last.file_objects.iter().filter(|previous| {
         owned
-            .contents
+            .file_objects
             .iter()
             .any(|existing| (existing.kind, &existing.name) == (previous.kind, &previous.name))
     });
-    set.contents.extend(contents.map(|content| {
-        history::contents::last_declared(after, &set.owner, content).unwrap_or(content).clone()
+    set.file_objects.extend(file_objects.map(|file_object| {
+        history::file_objects::last_declared(after, &set.owner, file_object).unwrap_or(file_object).clone()
     }));
 }
 
@@ -290,28 +290,31 @@ pub(super) fn build_rollback_set(state: &State, target_release: &Release) -> Dec
 
 /// Pins the service's secrets and configs to their current versions. Those in `declared` are not pinned, because a
 /// rollback restores their data before it restores the service.
-fn pin_versions(state: &State, declared: &BTreeSet<(ContentKind, String)>, spec: &mut ServiceSpec) {
+fn pin_versions(state: &State, declared: &BTreeSet<(FileObjectKind, String)>, spec: &mut ServiceSpec) {
     if spec.task.payload_ids().next().is_none() {
         return;
     }
     let containers = &mut Arc::make_mut(&mut spec.task).containers;
-    for (kind, file) in containers.iter_mut().flat_map(|container| container.options.content_files_mut()) {
-        let content = state.content(file.content).or_else(|| state.content_by_name(kind, &file.name));
-        let Some(content) = content.filter(|content| same_namespace(&content.name, &spec.name)) else {
+    for (kind, file) in containers.iter_mut().flat_map(|container| container.options.file_references_mut()) {
+        let file_object =
+            state.file_object(file.file_object).or_else(|| state.file_object_by_name(kind, &file.name));
+        let Some(file_object) =
+            file_object.filter(|file_object| same_namespace(&file_object.name, &spec.name))
+        else {
             continue;
         };
-        if declared.contains(&(kind, content.name.clone())) {
-            file.content = ContentId::default();
+        if declared.contains(&(kind, file_object.name.clone())) {
+            file.file_object = FileObjectId::default();
             file.version = 0;
             file.payload = PayloadId::default();
-            file.name.clone_from(&content.name);
+            file.name.clone_from(&file_object.name);
         } else if file.version == 0 {
-            let (version, current) = content.current_version();
-            file.content = content.id;
+            let (version, current) = file_object.current_version();
+            file.file_object = file_object.id;
             file.version = version;
             file.payload = current.payload;
-            file.name = content.name.clone();
-            file.template = content.template;
+            file.name = file_object.name.clone();
+            file.template = file_object.template;
         }
     }
 }

@@ -1,8 +1,8 @@
 //! Removes the objects that an apply set no longer declares. Those that a running task still needs are marked as
 //! abandoned, and the [reaper](crate::reconcile::reaper) removes them later.
 
-use super::super::{Rejection, RequestOptions, content, service};
-use crate::ids::{ContentId, NetworkId, ServiceId};
+use super::super::{Rejection, RequestOptions, file_object, service};
+use crate::ids::{FileObjectId, NetworkId, ServiceId};
 use crate::model::{Declaration, DeclaredSet, Service, Source};
 use crate::reconcile::orchestrator::one_shot;
 use crate::rules::lookup::find_cron_job;
@@ -70,40 +70,41 @@ pub(super) fn remove_cron_job(
     Ok(vec![abandonment, Change::StopCronJob { name }])
 }
 
-pub(super) fn remove_content(
+pub(super) fn remove_file_object(
     state: &State,
     set: &DeclaredSet,
-    id: ContentId,
+    id: FileObjectId,
 ) -> Result<Vec<Change>, Rejection> {
-    let Some(content) = state.content(id) else { return Ok(Vec::new()) };
+    let Some(file_object) = state.file_object(id) else { return Ok(Vec::new()) };
     if is_about_to_be_unused(state, set, id) {
-        return Ok(vec![abandon(Object::Content(id), content.declaration.as_ref())]);
+        return Ok(vec![abandon(Object::FileObject(id), file_object.declaration.as_ref())]);
     }
     let mut leaving =
         state.services().filter(|service| Declaration::is_abandoned(service.declaration.as_ref()));
     let mut leaving_jobs =
         state.cron_jobs().filter(|job| Declaration::is_abandoned(job.declaration.as_ref()));
-    if leaving.any(|service| service.spec.uses_content(id))
-        || leaving_jobs.any(|job| job.job.uses_content(id))
+    if leaving.any(|service| service.spec.uses_file_object(id))
+        || leaving_jobs.any(|job| job.job.uses_file_object(id))
     {
-        return Ok(vec![abandon(Object::Content(id), content.declaration.as_ref())]);
+        return Ok(vec![abandon(Object::FileObject(id), file_object.declaration.as_ref())]);
     }
-    content::remove(state, content.kind, &id.to_string()).map(|(changes, _)| changes)
+    file_object::remove(state, file_object.kind, &id.to_string()).map(|(changes, _)| changes)
 }
 
 /// Whether a secret or config is used only by specs that a waiting update replaces, and by waiting updates that the set
 /// replaces, as after a failed migration.
-fn is_about_to_be_unused(state: &State, set: &DeclaredSet, id: ContentId) -> bool {
+fn is_about_to_be_unused(state: &State, set: &DeclaredSet, id: FileObjectId) -> bool {
     let is_replaced = |service: &Service| {
         let is_declared = set.services.iter().any(|declared| declared.spec.name == service.spec.name);
-        !service.desired_spec().uses_content(id) || (is_declared && !service.spec.uses_content(id))
+        !service.desired_spec().uses_file_object(id) || (is_declared && !service.spec.uses_file_object(id))
     };
-    let uses =
-        |service: &&Arc<Service>| service.spec.uses_content(id) || service.desired_spec().uses_content(id);
+    let uses = |service: &&Arc<Service>| {
+        service.spec.uses_file_object(id) || service.desired_spec().uses_file_object(id)
+    };
     let users: Vec<_> = state.services().filter(uses).collect();
     !users.is_empty()
         && users.into_iter().all(|service| is_replaced(service))
-        && state.cron_jobs().all(|job| !job.job.uses_content(id))
+        && state.cron_jobs().all(|job| !job.job.uses_file_object(id))
 }
 
 pub(super) fn remove_network(state: &State, id: NetworkId) -> Change {

@@ -39,12 +39,13 @@ pub fn object_outcomes(before: &State, after: &State, set: &DeclaredSet) -> Vec<
         let done = done(previous.map(|previous| previous.meta), now.meta);
         Some(ObjectOutcome::new("network", &now.name, now.id, done))
     });
-    let contents = set.contents.iter().filter_map(|content| {
-        let find_content = |state: &State| state.content_by_name(content.kind, &content.name).cloned();
-        let now = find_content(after)?;
-        let previous = find_content(before);
+    let file_objects = set.file_objects.iter().filter_map(|file_object| {
+        let find_file_object =
+            |state: &State| state.file_object_by_name(file_object.kind, &file_object.name).cloned();
+        let now = find_file_object(after)?;
+        let previous = find_file_object(before);
         let done = done(previous.map(|previous| previous.meta), now.meta);
-        Some(ObjectOutcome::new(content.kind.word(), &now.name, now.id, done))
+        Some(ObjectOutcome::new(file_object.kind.word(), &now.name, now.id, done))
     });
     let services = set.services.iter().filter_map(|service| {
         let name = &service.spec.name;
@@ -79,16 +80,16 @@ pub fn object_outcomes(before: &State, after: &State, set: &DeclaredSet) -> Vec<
         let done = removal(after.network(network.id).map(|remaining| &remaining.declaration))?;
         Some(ObjectOutcome::new("network", &network.name, network.id, done))
     });
-    let gone_contents = owned.contents.iter().filter_map(|content| {
-        let done = removal(after.content(content.id).map(|remaining| &remaining.declaration))?;
-        Some(ObjectOutcome::new(content.kind.word(), &content.name, content.id, done))
+    let gone_file_objects = owned.file_objects.iter().filter_map(|file_object| {
+        let done = removal(after.file_object(file_object.id).map(|remaining| &remaining.declaration))?;
+        Some(ObjectOutcome::new(file_object.kind.word(), &file_object.name, file_object.id, done))
     });
     networks
-        .chain(contents)
+        .chain(file_objects)
         .chain(services)
         .chain(scheduled_outcomes(before, after, set, &owned))
         .chain(gone_services)
-        .chain(gone_contents)
+        .chain(gone_file_objects)
         .chain(gone_networks)
         .collect()
 }

@@ -6,7 +6,7 @@ use super::draft::{Draft, Entry};
 use super::{OwnedObjects, plan_release, release};
 use crate::ids::PayloadId;
 use crate::model::{
-    ContentFile, DeclaredSet, Manifest, QualifiedName, Release, ReleaseOutcome, Reversal, RevisionCause,
+    DeclaredSet, FileReference, Manifest, QualifiedName, Release, ReleaseOutcome, Reversal, RevisionCause,
     Service, ServiceSpec, TEMPLATE_HASH_LABEL, qualify,
 };
 use crate::reconcile::history::{
@@ -75,12 +75,21 @@ pub(super) fn mark_reversals(
             Entry::Change(Change::CreateService(service)) => {
                 service.skips_run = state.stores_history() && skips_run(service)
             }
-            Entry::Change(Change::UpdateContent { content, payload: Some(payload), is_rotation, .. }) => {
-                restored.push(*content);
+            Entry::Change(Change::UpdateFileObject {
+                file_object,
+                payload: Some(payload),
+                is_rotation,
+                ..
+            }) => {
+                restored.push(*file_object);
                 *is_rotation = state.stores_history()
-                    && state.content(*content).is_some_and(|content| {
-                        history::contents::overwritten_since(state, release, content.kind, &content.name)
-                            == Some(*payload)
+                    && state.file_object(*file_object).is_some_and(|file_object| {
+                        history::file_objects::overwritten_since(
+                            state,
+                            release,
+                            file_object.kind,
+                            &file_object.name,
+                        ) == Some(*payload)
                     });
             }
             _ => {}
@@ -256,12 +265,13 @@ fn replace_withdrawn_versions(state: &State, release: &mut Release) {
         set.autoscale.remove(&name);
         set.autoscale.extend(source.set.autoscale.get(&name).map(|policy| (name.clone(), policy.clone())));
 
-        for content in &source.set.contents {
+        for file_object in &source.set.file_objects {
             let mut files =
-                earlier.spec.task.containers.iter().flat_map(|container| container.options.content_files());
-            if files.any(|(kind, file)| kind == content.kind && file.name == content.name) {
-                set.contents.retain(|later| later.kind != content.kind || later.name != content.name);
-                set.contents.push(content.clone());
+                earlier.spec.task.containers.iter().flat_map(|container| container.options.file_references());
+            if files.any(|(kind, file)| kind == file_object.kind && file.name == file_object.name) {
+                set.file_objects
+                    .retain(|later| later.kind != file_object.kind || later.name != file_object.name);
+                set.file_objects.push(file_object.clone());
             }
         }
         for network in &source.set.networks {
@@ -301,8 +311,8 @@ fn has_completed(state: &State, target: &Target<'_, Arc<Release>>, service: &Ser
 fn rollback_set(state: &State, target: &Release, options: RequestOptions) -> DeclaredSet {
     let mut set = uploads::rollback_set(state, release::build_rollback_set(state, target));
     if !options.restores_secrets {
-        for content in &mut set.contents {
-            content.payload = history::contents::revert(state, target, content).applied;
+        for file_object in &mut set.file_objects {
+            file_object.payload = history::file_objects::revert(state, target, file_object).applied;
         }
         unpin_external_data(state, &mut set);
     }
@@ -345,13 +355,14 @@ pub(super) fn unpin_external_data(state: &State, set: &mut DeclaredSet) {
         let job = job.filter(|job| !one_shot::is_one_shot(state, job));
         let service = state.service_by_name(&declared.spec.name).filter(|_| job.is_none());
         let containers = &mut Arc::make_mut(&mut declared.spec.task).containers;
-        for (kind, file) in containers.iter_mut().flat_map(|container| container.options.content_files_mut())
+        for (kind, file) in
+            containers.iter_mut().flat_map(|container| container.options.file_references_mut())
         {
             if file.version != 0
-                && let Some(content) = state.content_by_name(kind, &file.name)
-                && job.is_none_or(|job| job.spec.task.matching_content_file(file) != Some(file))
+                && let Some(file_object) = state.file_object_by_name(kind, &file.name)
+                && job.is_none_or(|job| job.spec.task.matching_file_reference(file) != Some(file))
             {
-                file.content = content.id;
+                file.file_object = file_object.id;
                 file.version = 0;
                 file.payload = PayloadId::default();
             } else if let Some(latest) = service.and_then(|service| latest_data(service, file)) {
@@ -363,9 +374,9 @@ pub(super) fn unpin_external_data(state: &State, set: &mut DeclaredSet) {
 }
 
 /// The newest data that a service has had of a secret or config, which may have been removed since.
-fn latest_data<'a>(service: &'a Service, file: &ContentFile) -> Option<&'a ContentFile> {
+fn latest_data<'a>(service: &'a Service, file: &FileReference) -> Option<&'a FileReference> {
     let specs = service.previous.iter().map(|revision| &revision.spec).chain([&service.spec]);
-    let used = specs.flat_map(|spec| spec.task.content_files());
-    let newer = used.filter(|used| used.content == file.content && used.version > file.version);
+    let used = specs.flat_map(|spec| spec.task.file_references());
+    let newer = used.filter(|used| used.file_object == file.file_object && used.version > file.version);
     newer.max_by_key(|used| used.version)
 }

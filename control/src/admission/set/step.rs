@@ -1,7 +1,7 @@
 //! Admits a single object of an apply set.
 
 use super::super::{
-    Rejection, RequestOptions, RequestResult, attachment, backup, content, network, service, uploads,
+    Rejection, RequestOptions, RequestResult, attachment, backup, file_object, network, service, uploads,
     validate,
 };
 use super::adoption::AdoptedObject;
@@ -11,9 +11,9 @@ use super::declaration::{
 use super::fields::three_way_merge;
 use super::owned::resolve_owner;
 use super::{OwnedObjects, compose, removal, scheduled};
-use crate::ids::{ContentId, NetworkId, ServiceId};
-use crate::model::{BackupSpec, ContentFile, CronSpec, Endpoint, Service, ServiceSpec, dependency_order};
-use crate::model::{ContentSpec, Declaration, DeclaredService, DeclaredSet, Network, NetworkSpec};
+use crate::ids::{FileObjectId, NetworkId, ServiceId};
+use crate::model::{BackupSpec, CronSpec, Endpoint, FileReference, Service, ServiceSpec, dependency_order};
+use crate::model::{Declaration, DeclaredService, DeclaredSet, FileObjectSpec, Network, NetworkSpec};
 use crate::reconcile::orchestrator::one_shot;
 use crate::state::{Change, Object, State};
 use crate::time::Timestamp;
@@ -61,7 +61,7 @@ pub(super) enum ApplyStep<'a> {
     /// Create or change a network.
     Network(&'a NetworkSpec),
     /// Create or change a secret or a config.
-    Content(&'a ContentSpec),
+    FileObject(&'a FileObjectSpec),
     /// Create or change a service.
     Service(&'a DeclaredService),
     /// Create or change a cron job.
@@ -71,7 +71,7 @@ pub(super) enum ApplyStep<'a> {
     /// During a rollback, restore an object that a later release adopted, and detach it from the stack.
     Disown(&'a AdoptedObject),
     /// Remove a secret or config that the apply set no longer declares.
-    RemoveContent(ContentId),
+    RemoveFileObject(FileObjectId),
     /// Remove a network that the apply set no longer declares, once nothing uses it.
     RemoveNetwork(NetworkId),
 }
@@ -97,7 +97,7 @@ pub(super) fn ordered_steps<'a>(
     // Create networks with explicit subnets first, so that subnets allocated from the pools do not collide with them.
     let (fixed, pooled): (Vec<_>, Vec<_>) = set.networks.iter().partition(|network| network.subnet.is_some());
     steps.extend(fixed.into_iter().chain(pooled).map(ApplyStep::Network));
-    steps.extend(set.contents.iter().map(ApplyStep::Content));
+    steps.extend(set.file_objects.iter().map(ApplyStep::FileObject));
     steps.extend(adopted.iter().map(ApplyStep::Disown));
     steps.extend(in_dependency_order(set).into_iter().map(|declared| {
         match set.cron_jobs.get(&declared.spec.name) {
@@ -107,12 +107,12 @@ pub(super) fn ordered_steps<'a>(
     }));
     steps.extend(set.backups.iter().map(|(volume, spec)| ApplyStep::Backup(volume, spec)));
     let declared_names: BTreeSet<_> =
-        set.contents.iter().map(|content| (content.kind, content.name.as_str())).collect();
+        set.file_objects.iter().map(|file_object| (file_object.kind, file_object.name.as_str())).collect();
     let removed = owned
-        .contents
+        .file_objects
         .iter()
-        .filter(|content| !declared_names.contains(&(content.kind, content.name.as_str())));
-    steps.extend(removed.map(|content| ApplyStep::RemoveContent(content.id)));
+        .filter(|file_object| !declared_names.contains(&(file_object.kind, file_object.name.as_str())));
+    steps.extend(removed.map(|file_object| ApplyStep::RemoveFileObject(file_object.id)));
     let declared_names: BTreeSet<&str> = set.networks.iter().map(|network| network.name.as_str()).collect();
     let removed = owned.networks.iter().filter(|network| !declared_names.contains(network.name.as_str()));
     steps.extend(removed.map(|network| ApplyStep::RemoveNetwork(network.id)));
@@ -145,9 +145,9 @@ impl ApplyStep<'_> {
             Self::RemoveBackup(volume) => {
                 specs.all(|spec| spec.task.volumes().all(|mounted| mounted != volume))
             }
-            Self::RemoveContent(_) | Self::RemoveNetwork(_) => true,
+            Self::RemoveFileObject(_) | Self::RemoveNetwork(_) => true,
             Self::Network(_)
-            | Self::Content(_)
+            | Self::FileObject(_)
             | Self::Service(_)
             | Self::CronJob(..)
             | Self::Backup(..)
@@ -171,9 +171,9 @@ impl ApplyStep<'_> {
                 declare_network(state, set, spec, now)
                     .map_err(|rejected| rejected.with_object_prefix(&object))
             }
-            Self::Content(spec) => {
+            Self::FileObject(spec) => {
                 let object = format!("{} {}", spec.kind, spec.name);
-                declare_content(state, context, spec, now)
+                declare_file_object(state, context, spec, now)
                     .map_err(|rejected| rejected.with_object_prefix(&object))
             }
             Self::Service(declared) => {
@@ -188,7 +188,7 @@ impl ApplyStep<'_> {
             Self::Disown(adopted) => adopted.plan_changes(state),
             Self::RemoveCronJob(name) => removal::remove_cron_job(state, set, name, context.options),
             Self::RemoveBackup(volume) => backup::remove(state, volume).map(|(changes, _)| changes),
-            Self::RemoveContent(id) => removal::remove_content(state, set, id),
+            Self::RemoveFileObject(id) => removal::remove_file_object(state, set, id),
             Self::RemoveNetwork(id) => Ok(vec![removal::remove_network(state, id)]),
         }
     }
@@ -255,43 +255,51 @@ fn immutable_conflict(network: &Network, spec: &NetworkSpec) -> Option<(&'static
         .or_else(|| mismatch("setting `internal`", network.internal, Some(spec.internal)))
 }
 
-fn declare_content(
+fn declare_file_object(
     state: &State,
     ApplyContext { set, options, .. }: &ApplyContext<'_>,
-    spec: &ContentSpec,
+    spec: &FileObjectSpec,
     now: Timestamp,
 ) -> Result<Vec<Change>, Rejection> {
     let declaration = new_declaration(set, &BTreeSet::new());
-    let Some(content) = state.content_by_name(spec.kind, &spec.name) else {
-        let (mut changes, response) = content::create(state, spec, now)?;
-        if let RequestResult::Content(id) = response {
-            changes.push(Change::Declare { object: Object::Content(id), declaration });
+    let Some(file_object) = state.file_object_by_name(spec.kind, &spec.name) else {
+        let (mut changes, response) = file_object::create(state, spec, now)?;
+        if let RequestResult::FileObject(id) = response {
+            changes.push(Change::Declare { object: Object::FileObject(id), declaration });
         }
         return Ok(changes);
     };
     // A rollback of manifests leaves alone what a later commit has moved to another stack.
     let has_moved = |other: &Declaration| state.are_synced_together(&set.owner, &other.owner);
-    if set.prune && set.source_kind().is_kubernetes() && content.declaration.as_ref().is_some_and(has_moved) {
+    if set.prune
+        && set.source_kind().is_kubernetes()
+        && file_object.declaration.as_ref().is_some_and(has_moved)
+    {
         return Ok(Vec::new());
     }
-    check_ownership(resolve_owner(&spec.name, content.declaration.as_ref(), &content.labels), set)?;
-    if content.template != spec.template {
+    check_ownership(resolve_owner(&spec.name, file_object.declaration.as_ref(), &file_object.labels), set)?;
+    if file_object.template != spec.template {
         return Err(Rejection::FailedPrecondition(
             "templating cannot be turned on or off after creation; use another name for the new one".into(),
         ));
     }
     // If the value is unchanged since the last release, keep any manual update made since then.
     let bytes = |payload| state.payload(payload).map(|payload| &payload.bytes);
-    let last = history::contents::last_declared(state, &set.owner, spec);
+    let last = history::file_objects::last_declared(state, &set.owner, spec);
     // A manifest follows manual updates, so another value in it is always a change. Only its rollback prunes.
     let is_manifest_write = set.source_kind().is_kubernetes() && !set.prune && state.writes_through();
     let is_repeated = !is_manifest_write
         && !options.restores_secrets
         && last.is_some_and(|it| bytes(it.payload) == bytes(spec.payload));
-    let id = content.id.to_string();
+    let id = file_object.id.to_string();
     let payload = Some(spec.payload).filter(|_| !is_repeated);
-    let (mut changes, _) = content::update(state, spec.kind, &id, None, Some(&spec.labels), payload)?;
-    push_declaration(&mut changes, Object::Content(content.id), content.declaration.as_ref(), declaration);
+    let (mut changes, _) = file_object::update(state, spec.kind, &id, None, Some(&spec.labels), payload)?;
+    push_declaration(
+        &mut changes,
+        Object::FileObject(file_object.id),
+        file_object.declaration.as_ref(),
+        declaration,
+    );
     Ok(changes)
 }
 
@@ -339,8 +347,8 @@ fn declare_service(
         spec.optional_dependencies.retain(is_kept);
     }
     super::super::autoscale::keep_replica_count(set, fields, service, &mut spec);
-    content::resolve_files(state, &mut spec)?;
-    content::reuse_versions(state, context.before.service(service.id).unwrap_or(service), &mut spec);
+    file_object::resolve_files(state, &mut spec)?;
+    file_object::reuse_versions(state, context.before.service(service.id).unwrap_or(service), &mut spec);
     let update = |spec: &ServiceSpec| service::update(state, &service.id.to_string(), None, spec, &[]);
     let (mut changes, _) = update(&spec)?;
     let is_awaited = context.awaited_services.contains(spec.name.as_str());
@@ -397,9 +405,9 @@ fn only_rotates_run(before: &State, state: &State, service: &Service, changes: &
     let Some(Change::UpdateService { spec, .. }) = changes.first() else { return false };
     let mut unrotated = ServiceSpec::clone(spec);
     // A rotation that a canary has rejected gives way to the file's data.
-    let is_undone = |file: &ContentFile| {
-        let used = service.spec.task.matching_content_file(file);
-        let version = used.and_then(|used| state.content(used.content)?.versions.get(&used.version));
+    let is_undone = |file: &FileReference| {
+        let used = service.spec.task.matching_file_reference(file);
+        let version = used.and_then(|used| state.file_object(used.file_object)?.versions.get(&used.version));
         version.is_some_and(|version| version.rotated && version.rejected)
     };
     unrotated

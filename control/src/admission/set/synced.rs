@@ -2,7 +2,7 @@
 
 use super::super::{AdmissionResult, Rejection, RequestOptions, autoscale, manifests, references};
 use super::{Done, Draft, OwnedObjects, Pruning, object_outcomes, plan_release, release};
-use crate::model::{ContentSpec, DeclaredSet, Release, Service, ServiceSpec};
+use crate::model::{DeclaredSet, FileObjectSpec, Release, Service, ServiceSpec};
 use crate::reconcile::history::{self, Selector};
 use crate::state::{Change, State};
 use crate::time::Timestamp;
@@ -18,15 +18,16 @@ pub fn qualified_set(state: &State, set: &DeclaredSet) -> Result<DeclaredSet, Re
 pub(crate) fn matches_release(state: &State, set: &DeclaredSet, release: &Release) -> bool {
     let [new, old] = [set, &release.set].map(|set| with_running_versions(state, set));
     let bytes = |payload| state.payload(payload).map(|payload| &payload.bytes);
-    let has_content = |new: &ContentSpec| {
-        let is_alike = |old: &&ContentSpec| **old == ContentSpec { payload: old.payload, ..new.clone() };
-        old.contents.iter().find(is_alike).is_some_and(|old| bytes(old.payload) == bytes(new.payload))
+    let has_file_object = |new: &FileObjectSpec| {
+        let is_alike =
+            |old: &&FileObjectSpec| **old == FileObjectSpec { payload: old.payload, ..new.clone() };
+        old.file_objects.iter().find(is_alike).is_some_and(|old| bytes(old.payload) == bytes(new.payload))
     };
-    let counts = |set: &DeclaredSet| [set.services.len(), set.networks.len(), set.contents.len()];
+    let counts = |set: &DeclaredSet| [set.services.len(), set.networks.len(), set.file_objects.len()];
     (!new.prune || counts(&new) == counts(&old))
         && new.services.iter().all(|it| old.services.contains(it))
         && new.networks.iter().all(|it| old.networks.contains(it))
-        && new.contents.iter().all(has_content)
+        && new.file_objects.iter().all(has_file_object)
         && (&new.cron_jobs, &new.backups, &new.autoscale) == (&old.cron_jobs, &old.backups, &old.autoscale)
 }
 
@@ -111,14 +112,14 @@ fn set_to_restore(state: &State, release: &Release) -> DeclaredSet {
     set.cron_jobs.retain(|name, _| !release.unnamed.contains(name));
     // If a secret or config still has the release's data, point services at its current version, because a rolled-back
     // service may be using older data.
-    let current = Vec::from_iter(set.contents.iter().filter_map(|spec| {
-        let content = state.content_by_name(spec.kind, &spec.name)?;
-        state.has_same_data(content.current_version().1.payload, spec.payload).then_some(content.id)
+    let current = Vec::from_iter(set.file_objects.iter().filter_map(|spec| {
+        let file_object = state.file_object_by_name(spec.kind, &spec.name)?;
+        state.has_same_data(file_object.current_version().1.payload, spec.payload).then_some(file_object.id)
     }));
     for service in set.services.iter_mut().filter(|it| !it.spec.mode.is_job()) {
         let containers = &mut Arc::make_mut(&mut service.spec.task).containers;
-        let files = containers.iter_mut().flat_map(|it| it.options.content_files_mut());
-        for (_, file) in files.filter(|(_, it)| current.contains(&it.content)) {
+        let files = containers.iter_mut().flat_map(|it| it.options.file_references_mut());
+        for (_, file) in files.filter(|(_, it)| current.contains(&it.file_object)) {
             (file.version, file.payload) = Default::default();
         }
     }
@@ -132,12 +133,13 @@ fn with_running_versions(state: &State, set: &DeclaredSet) -> DeclaredSet {
     for service in &mut set.services {
         let current = OwnedObjects::declared_spec(state, &service.spec.name);
         let containers = &mut Arc::make_mut(&mut service.spec.task).containers;
-        for (kind, file) in containers.iter_mut().flat_map(|it| it.options.content_files_mut()) {
+        for (kind, file) in containers.iter_mut().flat_map(|it| it.options.file_references_mut()) {
             let running = current.iter().flat_map(|spec| &spec.task.containers);
-            let mut running = running.flat_map(|it| it.options.content_files());
+            let mut running = running.flat_map(|it| it.options.file_references());
             let matching = running.find(|(its_kind, it)| *its_kind == kind && it.name == file.name);
-            (file.content, file.version, file.payload, file.template) =
-                matching.map(|(_, it)| (it.content, it.version, it.payload, it.template)).unwrap_or_default();
+            (file.file_object, file.version, file.payload, file.template) = matching
+                .map(|(_, it)| (it.file_object, it.version, it.payload, it.template))
+                .unwrap_or_default();
         }
     }
     set

@@ -23,7 +23,7 @@ fn shop(networks: &[&str], services: Vec<DeclaredService>) -> DeclaredSet {
         origin: "compose.yaml".into(),
         networks: networks.iter().map(|name| NetworkSpec::new(*name)).collect(),
         services,
-        contents: Vec::new(),
+        file_objects: Vec::new(),
         prune: true,
         ..Default::default()
     }

@@ -1,7 +1,7 @@
 //! Warnings about a stack deployment or rollback as a whole.
 
 use super::{Done, OwnedObjects};
-use crate::model::{CERTIFICATE_LABEL, ContentKind, DeclaredSet, ObjectKind};
+use crate::model::{CERTIFICATE_LABEL, DeclaredSet, FileObjectKind, ObjectKind};
 use crate::reconcile::history::{self, Selector};
 use crate::state::State;
 
@@ -32,10 +32,10 @@ pub fn rollback_warnings(before: &State, after: &State, owner: &str, to: Option<
             "service {service} stays as it is, because it had never rolled out successfully by that release"
         ));
     }
-    for secret in set.contents.iter().filter(|it| it.kind == ContentKind::Secret) {
+    for secret in set.file_objects.iter().filter(|it| it.kind == FileObjectKind::Secret) {
         let has_declared_data = |state: &State| {
-            let content = state.content_by_name(secret.kind, &secret.name);
-            content.is_some_and(|it| state.has_same_data(it.current_version().1.payload, secret.payload))
+            let file_object = state.file_object_by_name(secret.kind, &secret.name);
+            file_object.is_some_and(|it| state.has_same_data(it.current_version().1.payload, secret.payload))
         };
         if has_declared_data(after) && !has_declared_data(before) {
             warnings.push(format!(
@@ -51,9 +51,10 @@ pub fn rollback_warnings(before: &State, after: &State, owner: &str, to: Option<
 /// Warnings about differences from the project's files that remain after the set has been applied.
 pub fn stack_warnings(state: &State, set: &DeclaredSet) -> Vec<String> {
     let bytes = |payload| state.payload(payload).map(|payload| &payload.bytes);
-    let rotated = set.contents.iter().filter(|spec| {
-        let current =
-            state.content_by_name(spec.kind, &spec.name).and_then(|it| bytes(it.current_version().1.payload));
+    let rotated = set.file_objects.iter().filter(|spec| {
+        let current = state
+            .file_object_by_name(spec.kind, &spec.name)
+            .and_then(|it| bytes(it.current_version().1.payload));
         current.zip(bytes(spec.payload)).is_some_and(|(current, declared)| current != declared)
     });
     let mut warnings: Vec<String> = rotated

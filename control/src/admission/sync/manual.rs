@@ -97,8 +97,8 @@ fn declaration<'a>(state: &'a State, change: &Change) -> Option<&'a Declaration>
         Change::UpdateNetwork { network, .. } | Change::RemoveNetwork { network } => {
             state.network(*network)?.declaration.as_ref()
         }
-        Change::UpdateContent { content, .. } | Change::RemoveContent { content, .. } => {
-            state.content(*content)?.declaration.as_ref()
+        Change::UpdateFileObject { file_object, .. } | Change::RemoveFileObject { file_object, .. } => {
+            state.file_object(*file_object)?.declaration.as_ref()
         }
         Change::SetBackupPolicy { volume, policy, .. } => {
             let old = state.backup_policy(volume)?;

@@ -90,10 +90,10 @@ fn describe_lost_value(
 ) -> Option<String> {
     let new = commit.stacks.iter().find(|it| it.set.is_some() && !sync.stacks.contains_key(&it.name))?;
     removed_stacks(state, sync, commit).into_iter().find_map(|old| {
-        let declared = &state.release(old, sync.stacks.get(old)?.release)?.set.contents;
-        let updated = owned.get(old)?.contents.iter().find(|content| {
-            let mut matching = declared.iter().filter(|it| (it.kind, &it.name) == (content.kind, &content.name));
-            matching.any(|it| !state.has_same_data(it.payload, content.current_version().1.payload))
+        let declared = &state.release(old, sync.stacks.get(old)?.release)?.set.file_objects;
+        let updated = owned.get(old)?.file_objects.iter().find(|file_object| {
+            let mut matching = declared.iter().filter(|it| (it.kind, &it.name) == (file_object.kind, &file_object.name));
+            matching.any(|it| !state.has_same_data(it.payload, file_object.current_version().1.payload))
         })?;
         Some(format!(
             "replaces stack {old} with the one in {}, which loses the value that was set by hand for {} {}; to keep it, set `name: {}` in its Compose file",
@@ -275,7 +275,7 @@ fn prunable_objects(owned: &OwnedObjects) -> Objects<'_> {
     let objects = (owned.services.iter().map(|it| ("service", &it.spec.name, &it.declaration)))
         .chain(owned.cron_jobs.iter().map(|it| ("service", &it.name, &it.declaration)))
         .chain(owned.networks.iter().map(|it| ("network", &it.name, &it.declaration)))
-        .chain(owned.contents.iter().map(|it| (it.kind.word(), &it.name, &it.declaration)))
+        .chain(owned.file_objects.iter().map(|it| (it.kind.word(), &it.name, &it.declaration)))
         .chain(owned.backups.iter().map(|it| ("backup policy", &it.volume, &it.declaration)));
     objects
         .filter(|(.., declaration)| declaration.is_some())
@@ -292,7 +292,7 @@ fn declared_objects(set: &DeclaredSet) -> Objects<'_> {
     let objects =
         (set.services.iter().map(|it| &it.spec.name).chain(&set.keep).map(|name| ("service", name)))
             .chain(set.networks.iter().map(|it| ("network", &it.name)))
-            .chain(set.contents.iter().map(|it| (it.kind.word(), &it.name)))
+            .chain(set.file_objects.iter().map(|it| (it.kind.word(), &it.name)))
             .chain(set.backups.keys().map(|volume| ("backup policy", volume)));
     objects.map(|(kind, name)| (kind, name.as_str())).collect()
 }

@@ -8,11 +8,11 @@ use crate::time::Timestamp;
 /// What to digest of a set whose images are not resolved yet: the set without anything that differs between two reads
 /// of the same files, and the data of its secrets and configs.
 pub fn declared_form<'a>(state: &'a State, set: &DeclaredSet) -> (DeclaredSet, Vec<&'a [u8]>) {
-    let payloads = set.contents.iter().filter_map(|content| state.payload(content.payload));
+    let payloads = set.file_objects.iter().filter_map(|file_object| state.payload(file_object.payload));
     let data = payloads.map(|payload| &payload.bytes.0[..]).collect();
     let mut set =
         DeclaredSet { origin: String::new(), compose: None, source: Default::default(), ..set.clone() };
-    set.contents.iter_mut().for_each(|content| content.payload = Default::default());
+    set.file_objects.iter_mut().for_each(|file_object| file_object.payload = Default::default());
     (set, data)
 }
 

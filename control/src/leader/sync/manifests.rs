@@ -251,12 +251,12 @@ pub(super) fn transfer_moved_objects(
     takers.find_map(|source| {
         let mut changes = Vec::new();
         for manifest in taken_objects(state, sync, source).filter(is_given_up) {
-            for content in
-                cx.planner.contents_of(state, manifest).into_iter().filter_map(|id| state.content(id))
+            for file_object in
+                cx.planner.file_objects_of(state, manifest).into_iter().filter_map(|id| state.file_object(id))
             {
-                let Some(old) = content.declaration.clone() else { continue };
+                let Some(old) = file_object.declaration.clone() else { continue };
                 let declaration = Declaration { owner: source.name.clone(), ..old };
-                changes.push(Change::Declare { object: Object::Content(content.id), declaration });
+                changes.push(Change::Declare { object: Object::FileObject(file_object.id), declaration });
             }
             changes.push(Change::PutManifest(Box::new(Manifest {
                 owner: source.name.clone(),

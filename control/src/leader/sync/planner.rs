@@ -1,7 +1,7 @@
 //! The interface to the code that reads Kubernetes objects, which depends on this crate.
 
 use crate::admission::{BatchStep, Rejection, Request};
-use crate::ids::ContentId;
+use crate::ids::FileObjectId;
 use crate::model::{DeclaredService, Manifest, Release};
 use crate::rules::access::Caller;
 use crate::state::State;
@@ -75,7 +75,7 @@ pub trait ManifestPlanner {
     fn drift(&self, state: &State, release: &Release) -> BTreeSet<String>;
 
     /// The secrets, configs and credentials that an object has become.
-    fn contents_of(&self, state: &State, manifest: &Manifest) -> Vec<ContentId>;
+    fn file_objects_of(&self, state: &State, manifest: &Manifest) -> Vec<FileObjectId>;
 
     /// Adds a request's effects on the Kubernetes objects of its namespace, if it has any.
     fn complete(
@@ -113,7 +113,7 @@ impl ManifestPlanner for ComposeOnly {
         BTreeSet::new()
     }
 
-    fn contents_of(&self, _: &State, _: &Manifest) -> Vec<ContentId> {
+    fn file_objects_of(&self, _: &State, _: &Manifest) -> Vec<FileObjectId> {
         Vec::new()
     }
 

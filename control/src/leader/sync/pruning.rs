@@ -191,7 +191,7 @@ pub(super) fn admit_set(
         )));
     }
     // A rollback could not restore a value that was set by hand.
-    changes.retain(|change| !matches!(change, Change::RemoveContent { .. }));
+    changes.retain(|change| !matches!(change, Change::RemoveFileObject { .. }));
     Ok(changes)
 }
 

@@ -7,7 +7,7 @@ pub(crate) use revisions::{fallback_after_update, keep_later_scaling, last_good_
 pub use revisions::{fallback_revision, revision_target};
 pub use target::{Selector, Standing, Target};
 
-use super::{ContentFile, Service, ServiceSpec, legacy};
+use super::{FileReference, Service, ServiceSpec, legacy};
 use std::sync::Arc;
 
 declare! {
@@ -99,7 +99,7 @@ impl RevisionCause {
     pub(crate) fn between(
         old: &ServiceSpec,
         new: &ServiceSpec,
-        is_rotated: impl Fn(&ContentFile) -> bool,
+        is_rotated: impl Fn(&FileReference) -> bool,
     ) -> Self {
         let old = old.as_submitted().without_update_options();
         let mut new = new.as_submitted().without_update_options();
@@ -128,12 +128,12 @@ impl RevisionCause {
 
 impl ServiceSpec {
     /// The secrets and configs of all containers.
-    pub fn content_files_mut(&mut self) -> impl Iterator<Item = &mut ContentFile> {
+    pub fn file_references_mut(&mut self) -> impl Iterator<Item = &mut FileReference> {
         // A task spec without any stays shared.
-        let has_files = self.task.content_files().next().is_some();
+        let has_files = self.task.file_references().next().is_some();
         let task = has_files.then_some(&mut self.task).map(Arc::make_mut);
         let containers = task.into_iter().flat_map(|task| &mut task.containers);
-        containers.flat_map(|container| container.options.content_files_mut()).map(|(_, file)| file)
+        containers.flat_map(|container| container.options.file_references_mut()).map(|(_, file)| file)
     }
 
     /// Gives containers without an image digest that of `other`, if their image has the same name there.
@@ -167,9 +167,9 @@ impl ServiceSpec {
     }
 
     /// Gives the selected secrets and configs the data that they have in `other`.
-    pub(crate) fn copy_data_from(&mut self, other: &Self, is_selected: impl Fn(&ContentFile) -> bool) {
-        for file in self.content_files_mut().filter(|file| is_selected(file)) {
-            if let Some(counterpart) = other.task.matching_content_file(file) {
+    pub(crate) fn copy_data_from(&mut self, other: &Self, is_selected: impl Fn(&FileReference) -> bool) {
+        for file in self.file_references_mut().filter(|file| is_selected(file)) {
+            if let Some(counterpart) = other.task.matching_file_reference(file) {
                 file.version = counterpart.version;
                 file.payload = counterpart.payload;
             }

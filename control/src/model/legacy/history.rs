@@ -2,7 +2,8 @@
 
 use crate::ids::PayloadId;
 use crate::model::{
-    ContentVersion, Release, Revision, RevisionCause, RevisionOutcome, RevisionRecord, Service, ServiceSpec,
+    FileObjectVersion, Release, Revision, RevisionCause, RevisionOutcome, RevisionRecord, Service,
+    ServiceSpec,
 };
 use std::sync::Arc;
 
@@ -35,14 +36,15 @@ pub(crate) fn revision_records(service: &Service) -> Vec<RevisionRecord> {
 
 /// Whether an unmarked version of a secret or config was set by hand, which shows in that no release had its data yet.
 pub(crate) fn is_rotation(
-    version: &ContentVersion,
+    version: &FileObjectVersion,
     releases: &[&Arc<Release>],
     is_its_data: impl Fn(PayloadId) -> bool,
 ) -> bool {
     let is_unmarked =
         releases.first().is_some_and(|oldest| oldest.versions.is_empty() && oldest.at < version.created_at);
     let until_then = releases.iter().filter(|release| release.at <= version.created_at);
-    is_unmarked && !until_then.flat_map(|release| &release.set.contents).any(|spec| is_its_data(spec.payload))
+    is_unmarked
+        && !until_then.flat_map(|release| &release.set.file_objects).any(|spec| is_its_data(spec.payload))
 }
 
 /// Without a completed update, the leader judges the current revision by its tasks.

@@ -2,7 +2,7 @@
 //! until the next one. A deployment does not wait for a check, because its stack may contain the storage server.
 
 use super::{SnapshotInfo, repositories, runs};
-use crate::model::{BackupPolicy, ContentKind, namespace_of};
+use crate::model::{BackupPolicy, FileObjectKind, namespace_of};
 use crate::state::State;
 use std::collections::BTreeMap;
 
@@ -21,7 +21,7 @@ pub enum Finding {
 /// Identifies what can break the destinations of an unchanged policy: the data of its credentials, and a volume that
 /// comes to one of their nodes.
 pub fn setup(state: &State, policy: &BackupPolicy) -> String {
-    let secret = state.content_by_name(ContentKind::Secret, &policy.spec.credentials);
+    let secret = state.file_object_by_name(FileObjectKind::Secret, &policy.spec.credentials);
     let version = secret.map_or(0, |secret| secret.current_version().0);
     let home = state.volume(&policy.volume).and_then(|volume| state.node(volume.home?));
     match home.filter(|home| state.is_backup_destination(&policy.volume, home)) {

@@ -2,7 +2,7 @@
 
 use super::destination::{is_plain_name, split_endpoint};
 use super::{Destination, ParseError};
-use crate::model::ContentKind;
+use crate::model::FileObjectKind;
 use crate::rejection::Rejection;
 use crate::rules::lookup::name_hint;
 use crate::rules::volume_use::list;
@@ -108,10 +108,10 @@ pub fn credentials_file<'a>(state: &'a State, secret: &str) -> Result<&'a [u8], 
     if secret.is_empty() {
         return Ok(&[]);
     }
-    let content = state.content_by_name(ContentKind::Secret, secret);
-    let payload = content.and_then(|content| state.payload(content.current_version().1.payload));
+    let file_object = state.file_object_by_name(FileObjectKind::Secret, secret);
+    let payload = file_object.and_then(|file_object| state.payload(file_object.current_version().1.payload));
     payload.map(|payload| &payload.bytes.0[..]).ok_or_else(|| {
-        let hint = name_hint(secret, state.contents_by_kind(ContentKind::Secret).map(|it| it.name.as_str()));
+        let hint = name_hint(secret, state.file_objects_by_kind(FileObjectKind::Secret).map(|it| it.name.as_str()));
         // Cut the name at `=`, so that the error leaks no key if the user passed the file's contents instead of a name.
         let name = sanitize_for_display(secret.split('=').next().unwrap_or_default());
         Rejection::NotFound(format!(

@@ -1,7 +1,7 @@
 //! What has run, and what a rollback returns to. Services, stacks and syncs all follow the rules of docs/releases.md
 //! through this module. The choice of targets lives with the model and the state, because pruning spares them.
 
-pub(crate) mod contents;
+pub(crate) mod file_objects;
 pub(crate) mod judge;
 mod revert;
 

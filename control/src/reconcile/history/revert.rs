@@ -1,8 +1,8 @@
 //! What a rollback keeps: it reverts code and configuration, but not what was rotated since.
 
-use crate::ids::ContentId;
+use crate::ids::FileObjectId;
 use crate::model::{
-    Content, ContentFile, ContentVersion, Revision, RevisionCause, Service, ServiceSpec, TaskSpec,
+    FileObject, FileObjectVersion, FileReference, Revision, RevisionCause, Service, ServiceSpec, TaskSpec,
 };
 use crate::reconcile::orchestrator::one_shot;
 use crate::state::State;
@@ -12,19 +12,21 @@ use std::sync::Arc;
 pub(crate) fn keep_rotated_data(state: &State, service: &Service, target: &Revision, spec: &mut ServiceSpec) {
     // A one-shot service gets no revision for a rotation, so it may have missed any.
     let is_one_shot = one_shot::is_one_shot(state, service);
-    for file in spec.content_files_mut() {
-        let Some(content) = state.content(file.content) else {
+    for file in spec.file_references_mut() {
+        let Some(file_object) = state.file_object(file.file_object) else {
             keep_data_of_removed(state, service, file);
             continue;
         };
-        let in_use = service.desired_spec().task.matching_content_file(file);
-        let rotation = content.versions.iter().rfind(|(number, version)| {
+        let in_use = service.desired_spec().task.matching_file_reference(file);
+        let rotation = file_object.versions.iter().rfind(|(number, version)| {
             // A stack's rollback restores a rotation as a new version, while a service may still have the original.
-            let is_ahead = |used: &ContentFile| {
+            let is_ahead = |used: &FileReference| {
                 used.version < **number && !state.has_same_data(used.payload, version.payload)
             };
             let was_undone = version.created_at < target.replaced_at || in_use.is_some_and(is_ahead);
-            !version.rejected && (is_one_shot || !was_undone) && is_rotation(state, service, content, version)
+            !version.rejected
+                && (is_one_shot || !was_undone)
+                && is_rotation(state, service, file_object, version)
         });
         if let Some((number, version)) = rotation
             && *number > file.version
@@ -38,11 +40,11 @@ pub(crate) fn keep_rotated_data(state: &State, service: &Service, target: &Revis
 
 /// Gives the file of a removed secret or config its last data, if that came with a rotation. If the object was created
 /// again with the same data, the file follows that one.
-fn keep_data_of_removed(state: &State, service: &Service, file: &mut ContentFile) {
+fn keep_data_of_removed(state: &State, service: &Service, file: &mut FileReference) {
     let specs = service.previous.iter().map(|revision| &revision.spec).chain([&service.spec]);
     let revisions = specs.zip(service.records());
     let uses: Vec<_> = revisions
-        .filter_map(|(spec, record)| Some((spec.task.matching_content_file(file)?, record.cause)))
+        .filter_map(|(spec, record)| Some((spec.task.matching_file_reference(file)?, record.cause)))
         .collect();
     if let Some((last, _)) = uses.last()
         && last.version > file.version
@@ -52,12 +54,12 @@ fn keep_data_of_removed(state: &State, service: &Service, file: &mut ContentFile
         file.payload = last.payload;
     }
 
-    let mut current = service.desired_spec().task.content_files();
+    let mut current = service.desired_spec().task.file_references();
     let successor = current.find(|current| current.name == file.name && current.target == file.target);
     if let Some(successor) =
         successor.filter(|successor| state.has_same_data(successor.payload, file.payload))
     {
-        file.content = successor.content;
+        file.file_object = successor.file_object;
         file.version = successor.version;
         file.payload = successor.payload;
     }
@@ -78,8 +80,8 @@ pub(crate) fn keep_data_of_return(
     let next = service.previous.iter().find(|revision| revision.number > other.number);
     let returned = next.map_or(&service.spec, |revision| &revision.spec);
 
-    for file in spec.content_files_mut() {
-        let kept = returned.task.matching_content_file(file).filter(|kept| kept.version > file.version);
+    for file in spec.file_references_mut() {
+        let kept = returned.task.matching_file_reference(file).filter(|kept| kept.version > file.version);
         if let Some(kept) = kept.filter(|kept| is_rotated(state, service, kept)) {
             file.version = kept.version;
             file.payload = kept.payload;
@@ -100,7 +102,7 @@ pub(crate) fn revert_canary(
     state: &State,
     service: &Service,
     task: &TaskSpec,
-    restored: &[ContentId],
+    restored: &[FileObjectId],
 ) -> Option<CanaryReversion> {
     let stable = match service.active_canary().and(service.stable_revision()) {
         _ if *service.spec.task == *task => return None,
@@ -112,9 +114,10 @@ pub(crate) fn revert_canary(
     // A restart during the canary has replaced only the canary's tasks.
     let mut task = TaskSpec { force: stable.force, ..task.clone() };
     let mut is_rotated = false;
-    for (_, file) in task.containers.iter_mut().flat_map(|container| container.options.content_files_mut()) {
+    for (_, file) in task.containers.iter_mut().flat_map(|container| container.options.file_references_mut())
+    {
         if let Some(running) =
-            stable.matching_content_file(file).filter(|running| !restored.contains(&running.content))
+            stable.matching_file_reference(file).filter(|running| !restored.contains(&running.file_object))
         {
             is_rotated |= state.is_current_data(file) && !state.is_current_data(running);
             file.version = running.version;
@@ -126,15 +129,20 @@ pub(crate) fn revert_canary(
 }
 
 /// Whether a file's data comes from anything but a deployment of the service's own stack.
-pub(crate) fn is_rotated(state: &State, service: &Service, file: &ContentFile) -> bool {
-    let Some(content) = state.content(file.content) else { return false };
-    content.versions.get(&file.version).is_some_and(|version| is_rotation(state, service, content, version))
+pub(crate) fn is_rotated(state: &State, service: &Service, file: &FileReference) -> bool {
+    let Some(file_object) = state.file_object(file.file_object) else { return false };
+    file_object
+        .versions
+        .get(&file.version)
+        .is_some_and(|version| is_rotation(state, service, file_object, version))
 }
 
 /// Returns `spec` with the current data of the secrets and configs that it has in common with `old`.
 pub(crate) fn with_current_data(state: &State, old: &ServiceSpec, mut spec: ServiceSpec) -> ServiceSpec {
-    for file in spec.content_files_mut().filter(|file| old.task.matching_content_file(file) == Some(file)) {
-        if let Some((number, current)) = state.content(file.content).map(|content| content.current_version())
+    for file in spec.file_references_mut().filter(|file| old.task.matching_file_reference(file) == Some(file))
+    {
+        if let Some((number, current)) =
+            state.file_object(file.file_object).map(|file_object| file_object.current_version())
         {
             file.version = number;
             file.payload = current.payload;
@@ -143,9 +151,14 @@ pub(crate) fn with_current_data(state: &State, old: &ServiceSpec, mut spec: Serv
     spec
 }
 
-fn is_rotation(state: &State, service: &Service, content: &Content, version: &ContentVersion) -> bool {
-    let owners = service.declaration.as_ref().zip(content.declaration.as_ref());
+fn is_rotation(
+    state: &State,
+    service: &Service,
+    file_object: &FileObject,
+    version: &FileObjectVersion,
+) -> bool {
+    let owners = service.declaration.as_ref().zip(file_object.declaration.as_ref());
     let Some((stack, _)) = owners.filter(|(one, other)| one.owner == other.owner) else { return true };
 
-    super::contents::is_rotation(state, &stack.owner, version)
+    super::file_objects::is_rotation(state, &stack.owner, version)
 }

@@ -3,7 +3,7 @@
 use super::find_namespace;
 use crate::model::QuotaResource::{self, Ports, Secrets, Services, VolumeBytes, Volumes};
 use crate::model::{
-    ContentKind, Mode, Mount, Namespace, Service, Slot, VolumeKind, is_generated_volume_name, local_name,
+    FileObjectKind, Mode, Mount, Namespace, Service, Slot, VolumeKind, is_generated_volume_name, local_name,
     namespace_of,
 };
 use crate::reconcile::orchestrator::{
@@ -27,7 +27,8 @@ pub fn demand(state: &State, namespace: &str) -> Amounts {
         total = total.plus(service_demand(state, service).max(pending.unwrap_or_default()));
     }
     total[Services] += state.cron_jobs().filter(|it| is_own(&it.name)).count() as u64;
-    total[Secrets] = state.contents_by_kind(ContentKind::Secret).filter(|it| is_own(&it.name)).count() as u64;
+    total[Secrets] =
+        state.file_objects_by_kind(FileObjectKind::Secret).filter(|it| is_own(&it.name)).count() as u64;
     total[Volumes] =
         volume_names(state, namespace).iter().filter(|it| !is_generated_volume_name(local_name(it))).count()
             as u64;

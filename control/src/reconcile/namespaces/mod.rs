@@ -65,7 +65,7 @@ pub(crate) fn check(state: &State, changes: &[Change]) -> Result<Vec<Change>, Re
         return Ok(Vec::new());
     }
     // Rotating a secret updates its services, and must work even if they violate a policy.
-    let is_rotation = changes.iter().any(|it| matches!(it, Change::UpdateContent { .. }))
+    let is_rotation = changes.iter().any(|it| matches!(it, Change::UpdateFileObject { .. }))
         && !changes.iter().any(|it| matches!(it, Change::AddRelease(_)));
     for (spec, before) in changes.iter().filter(|_| !is_rotation).filter_map(|it| submitted_spec(state, it)) {
         if !before.is_some_and(|before| adds_or_changes_no_tasks(state, before, spec)) {
@@ -93,9 +93,9 @@ pub(crate) fn check(state: &State, changes: &[Change]) -> Result<Vec<Change>, Re
             )
     };
     let is_certificate = |it: &Change| match it {
-        Change::CreateContent(content) => content.is_certificate(),
-        Change::UpdateContent { content, .. } => {
-            after.content(*content).is_some_and(|it| it.is_certificate())
+        Change::CreateFileObject(file_object) => file_object.is_certificate(),
+        Change::UpdateFileObject { file_object, .. } => {
+            after.file_object(*file_object).is_some_and(|it| it.is_certificate())
         }
         _ => false,
     };
@@ -230,8 +230,8 @@ fn affected_namespaces<'a>(state: &'a State, changes: &'a [Change]) -> BTreeSet<
             state.service(*service).map(|it| &it.spec.name)
         }
         Change::CreateNetwork(network) => Some(&network.name),
-        Change::CreateContent(content) => Some(&content.name),
-        Change::UpdateContent { content, .. } => state.content(*content).map(|it| &it.name),
+        Change::CreateFileObject(file_object) => Some(&file_object.name),
+        Change::UpdateFileObject { file_object, .. } => state.file_object(*file_object).map(|it| &it.name),
         Change::SetVolume { name, volume: Some(_), version: 0, .. } => Some(name),
         Change::SetSync { name, sync: Some(_), .. } => Some(name),
         Change::SetBackupPolicy { volume, policy: Some(_), version: 0 } => Some(volume),

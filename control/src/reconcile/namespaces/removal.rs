@@ -17,7 +17,7 @@ pub fn remaining_objects(state: &State, name: &str) -> BTreeSet<(&'static str, S
         .chain(state.syncs().map(|it| ("sync", &it.name)))
         .chain(state.cron_jobs().map(|it| ("cron job", &it.name)))
         .chain(state.networks().filter(|it| !it.is_default()).map(|it| ("network", &it.name)))
-        .chain(state.contents().map(|it| (it.kind.word(), &it.name)))
+        .chain(state.file_objects().map(|it| (it.kind.word(), &it.name)))
         .chain(state.backup_policies().map(|it| ("backup policy", &it.volume)))
         .chain(volumes.iter().map(|it| (VOLUME, it)))
         .filter(|(_, object)| namespace_of(object) == name)

@@ -62,7 +62,7 @@ pub(super) fn object_changes(before: &State, after: &State, differences: &[Diffe
                 )
             }
             "node" => (ChangeKind::Change, Some(differences.into_iter().map(to_value_change).collect())),
-            _ => content_changes(&differences),
+            _ => file_object_changes(&differences),
         };
         ObjectChange { object: object.to_owned(), action, values: values.unwrap_or_default() }
     };
@@ -162,7 +162,7 @@ fn network_entries(network: &Network) -> Vec<SettingEntry> {
 }
 
 /// The change of a secret or a config, whose differences never contain its data.
-fn content_changes(differences: &[&Difference]) -> (ChangeKind, Option<Vec<ValueChange>>) {
+fn file_object_changes(differences: &[&Difference]) -> (ChangeKind, Option<Vec<ValueChange>>) {
     let version = differences.iter().find(|difference| difference.path == "version");
     let action =
         version.map_or(ChangeKind::Change, |it| change_kind(!it.before.is_empty(), !it.after.is_empty()));

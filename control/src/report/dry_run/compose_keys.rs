@@ -597,7 +597,7 @@ fn mount(mount: &Mount) -> SettingEntry {
     SettingEntry { hidden_detail: Detail::new(mount.clone()), is_item: true, ..SettingEntry::new(key, text) }
 }
 
-fn file_entry(key: &str, file: &ContentFile) -> SettingEntry {
+fn file_entry(key: &str, file: &FileReference) -> SettingEntry {
     let text =
         if file.target.is_empty() { file.name.clone() } else { format!("{}:{}", file.name, file.target) };
     let detail =

@@ -70,6 +70,7 @@ fn released_name<'a>(parent_path: &str, field: &'a str) -> &'a str {
         ("task.containers", "options") => "profile",
         ("task.placement", "strategy") => "filling",
         ("task.placement.affinities", "topology_key") => "over",
+        (_, "file_object") => "content",
         _ => field,
     }
 }

@@ -5,9 +5,9 @@
 mod autoscale;
 pub mod changes;
 mod compose_keys;
-mod contents;
 mod detail;
 pub mod difference;
+mod file_objects;
 mod new_names;
 mod scheduled;
 mod simulation;
@@ -302,7 +302,7 @@ fn spec_differences(before: &State, requested: &State) -> Vec<Difference> {
             differences.extend(
                 service_differences
                     .into_iter()
-                    .filter(|difference| !contents::is_payload_path(&difference.path)),
+                    .filter(|difference| !file_objects::is_payload_path(&difference.path)),
             );
         }
     }
@@ -328,7 +328,7 @@ fn spec_differences(before: &State, requested: &State) -> Vec<Difference> {
             ));
         }
     }
-    differences.extend(contents::content_differences(before, requested));
+    differences.extend(file_objects::file_object_differences(before, requested));
     differences.extend(autoscale::differences(before, requested));
     differences.extend(scheduled::differences(before, requested));
     for new in requested.nodes() {

@@ -13,9 +13,10 @@ pub(super) fn replace_ids_with_names(
 ) -> Vec<Difference> {
     let networks = requested.networks().filter(|network| before.network(network.id).is_none());
     let networks = networks.map(|network| (network.id.to_string(), network.name.clone()));
-    let contents = requested.contents().filter(|content| before.content(content.id).is_none());
-    let contents = contents.map(|content| (content.id.to_string(), content.name.clone()));
-    let names: BTreeMap<String, String> = networks.chain(contents).collect();
+    let file_objects =
+        requested.file_objects().filter(|file_object| before.file_object(file_object.id).is_none());
+    let file_objects = file_objects.map(|file_object| (file_object.id.to_string(), file_object.name.clone()));
+    let names: BTreeMap<String, String> = networks.chain(file_objects).collect();
     if names.is_empty() {
         return differences;
     }

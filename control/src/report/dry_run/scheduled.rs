@@ -1,8 +1,8 @@
 //! Differences in cron jobs and backup policies. Only their settings are compared, so that a run does not make a plan
 //! out of date.
 
-use super::contents::is_payload_path;
 use super::difference::{Difference, diff_values};
+use super::file_objects::is_payload_path;
 use crate::model::ServiceSpec;
 use crate::state::State;
 use std::collections::BTreeSet;

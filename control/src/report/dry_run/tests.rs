@@ -257,18 +257,18 @@ fn a_drain_during_an_update_lists_only_the_tasks_that_it_moves() {
 
 #[test]
 fn a_plan_lists_the_tasks_that_get_a_new_file_without_a_restart() {
-    use crate::model::{ContentFile, ContentKind, ContentSpec, OnChange};
+    use crate::model::{FileObjectKind, FileObjectSpec, FileReference, OnChange};
     let mut testbed = crate::testing::testbed();
-    let kind = ContentKind::Config;
+    let kind = FileObjectKind::Config;
     let name = "settings".to_owned();
     let payload = testbed.payload(b"1");
-    let config = ContentSpec { kind, name: name.clone(), payload, ..ContentSpec::default() };
-    testbed.submit(&Request::CreateContent(config)).expect("valid");
+    let config = FileObjectSpec { kind, name: name.clone(), payload, ..FileObjectSpec::default() };
+    testbed.submit(&Request::CreateFileObject(config)).expect("valid");
     let file =
-        ContentFile { name: name.clone(), mode: 0o444, on_change: OnChange::Nothing, ..Default::default() };
+        FileReference { name: name.clone(), mode: 0o444, on_change: OnChange::Nothing, ..Default::default() };
     testbed.service(with_task(spec("web", 1), |task| task.containers[0].options.configs = vec![file]));
     run(&mut testbed);
     let payload = Some(testbed.payload(b"2"));
-    let update = Request::UpdateContent { kind, content: name, version: None, labels: None, payload };
+    let update = Request::UpdateFileObject { kind, file_object: name, version: None, labels: None, payload };
     assert_eq!(changed_slots(&testbed, &update), ["web.1 n1→n1 Updated"]);
 }

@@ -84,14 +84,14 @@ fn is_declared_again(state: &State, service: &Service) -> bool {
 /// Reports a service that uses a secret or config version that another service's canary rejected. A service that
 /// received the version without a canary keeps it after the rejection.
 fn rejected_payload_problem(state: &State, service: &Service) -> Option<(Kind, Timestamp, String)> {
-    service.spec.task.content_files().filter(|_| !service.spec.mode.is_job()).find_map(|file| {
-        let content = state.content(file.content)?;
-        content.rejected_payloads().find(|it| *it == file.payload && !one_shot::keeps_its_data(state, service))?;
-        let kind = content.kind;
-        let name = &content.name;
+    service.spec.task.file_references().filter(|_| !service.spec.mode.is_job()).find_map(|file| {
+        let file_object = state.file_object(file.file_object)?;
+        file_object.rejected_payloads().find(|it| *it == file.payload && !one_shot::keeps_its_data(state, service))?;
+        let kind = file_object.kind;
+        let name = &file_object.name;
         let version = file.version;
         let text = format!("uses version {version} of {kind} {name}, which a canary rejected; `rswarm {kind} update` replaces it");
-        Some((Kind::Canary, content.meta.updated_at, text))
+        Some((Kind::Canary, file_object.meta.updated_at, text))
     })
 }
 
@@ -99,9 +99,9 @@ fn rejected_payload_problem(state: &State, service: &Service) -> Option<(Kind, T
 /// that was then rolled back.
 fn outdated_payload_problem(state: &State, service: &Service) -> Option<(Kind, Timestamp, String)> {
     let file = state.files_outdated_by_canary_rollback(service).next()?;
-    let content = state.content(file.content)?;
-    let kind = content.kind;
-    let name = &content.name;
+    let file_object = state.file_object(file.file_object)?;
+    let kind = file_object.kind;
+    let name = &file_object.name;
     let version = file.version;
     let text = format!(
         "its canary was rolled back, so it still uses version {version} of {kind} {name}; repeat `rswarm {kind} update`"

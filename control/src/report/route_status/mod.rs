@@ -15,7 +15,7 @@ pub(crate) use warnings::ignored_labels_reason;
 pub(crate) use warnings::warnings_by_service;
 pub use warnings::{cluster_warnings, service_warnings, with_rollback_warnings};
 
-use crate::model::{ContentKind, Protocol, Service, Settings, Task, same_namespace};
+use crate::model::{FileObjectKind, Protocol, Service, Settings, Task, same_namespace};
 use crate::rules::http::{self, GATEWAY_PORTS, ServiceRoutes};
 use crate::state::State;
 use crate::time::Timestamp;
@@ -190,7 +190,7 @@ impl<'a> RouteInspector<'a> {
             _ => None,
         });
         if let Some(name) =
-            secrets.find(|name| self.state.content_by_name(ContentKind::Secret, name).is_none())
+            secrets.find(|name| self.state.file_object_by_name(FileObjectKind::Secret, name).is_none())
         {
             return Some(RouteProblem::Blocked(format!("secret {name} does not exist")));
         }

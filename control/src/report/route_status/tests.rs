@@ -1,5 +1,5 @@
 use super::*;
-use crate::admission::{ContentSpec, Request as Admit, RequestResult};
+use crate::admission::{FileObjectSpec, Request as Admit, RequestResult};
 use crate::dispatch::endpoints;
 use crate::model::{Acme, HttpSettings, Labels, RedactedBytes, ServiceSpec};
 use crate::testing::{Testbed, spec, testbed};
@@ -306,20 +306,23 @@ fn the_passwords_of_a_route_stay_usable_and_reach_gateways() {
             other => panic!("{other:?}"),
         }
     });
-    let kind = ContentKind::Secret;
-    let content = "users".to_owned();
-    let secret = ContentSpec { kind, name: content.clone(), payload: good, ..ContentSpec::default() };
-    testbed.submit(&Admit::CreateContent(secret)).expect("a secret");
+    let kind = FileObjectKind::Secret;
+    let file_object = "users".to_owned();
+    let secret =
+        FileObjectSpec { kind, name: file_object.clone(), payload: good, ..FileObjectSpec::default() };
+    testbed.submit(&Admit::CreateFileObject(secret)).expect("a secret");
     assert_eq!(testbed.message(&create), "done");
-    let update = Admit::UpdateContent {
+    let update = Admit::UpdateFileObject {
         kind,
-        content: content.clone(),
+        file_object: file_object.clone(),
         version: None,
         labels: None,
         payload: Some(bad),
     };
     assert!(testbed.message(&update).contains("unknown hash"));
-    assert!(testbed.message(&Admit::RemoveContent { kind, content }).contains("in use by service web"));
+    assert!(
+        testbed.message(&Admit::RemoveFileObject { kind, file_object }).contains("in use by service web")
+    );
     let assignment = crate::dispatch::assignment::for_node(
         &testbed.state,
         testbed.state.nodes().next().expect("a node").id,

@@ -53,7 +53,7 @@ actions! {
     WriteStack "stack.write" Editor: "deploy, roll back and remove stacks",
     WriteCronJob "cron.write" Editor: "create, update and remove cron jobs",
     WriteNetwork "network.write" Editor: "create, update and remove networks",
-    WriteContent "secret.write" Editor: "change secrets, configs and registry credentials",
+    WriteFileObject "secret.write" Editor: "change secrets, configs and registry credentials",
     WriteVolume "volume.write" Editor: "create, export, move and remove volumes",
     WriteBackup "backup.write" Editor: "configure and restore volume backups",
     WriteImage "image.write" Editor: "build, load, save and remove images",

@@ -59,7 +59,7 @@ pub(super) fn replacements(state: &State, caller: &Caller) -> Vec<Replacement> {
     all.extend(state.syncs().map(|it| masked_git_sync(it, masking(&it.name).is_some())));
     for manifest in state.manifests() {
         let namespace = if manifest.namespace.is_empty() { ALL_NAMESPACES } else { &manifest.namespace };
-        if !caller.can(Action::WriteContent, namespace) {
+        if !caller.can(Action::WriteFileObject, namespace) {
             let mut manifest = crate::model::Manifest { is_readable: false, ..(**manifest).clone() };
             if !caller.can(Action::ReadEnvironment, namespace) {
                 manifest.mask();

@@ -119,7 +119,7 @@ fn sees_event(event: &Event, is_global: bool, can_see: &dyn Fn(&str) -> bool) ->
         }
         Subject::Service(_)
         | Subject::Network(_)
-        | Subject::Content { .. }
+        | Subject::FileObject { .. }
         | Subject::Sync
         | Subject::CronJob
         | Subject::Task { .. } => can_see(&event.name),

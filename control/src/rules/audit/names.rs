@@ -1,6 +1,6 @@
 //! Names the objects of denied requests. Clients often send IDs, and a request can be denied before any lookup.
 
-use crate::ids::{ContentId, NetworkId, NodeId, ServiceId, TaskId};
+use crate::ids::{FileObjectId, NetworkId, NodeId, ServiceId, TaskId};
 use crate::model::{AuditRecord, local_name, namespace_of};
 use crate::state::State;
 
@@ -30,7 +30,7 @@ fn qualified_name(state: &State, id: u64) -> Option<String> {
     service
         .or_else(|| state.task(TaskId(id)).map(|task| task.name()))
         .or_else(|| state.network(NetworkId(id)).map(|network| network.name.clone()))
-        .or_else(|| state.content(ContentId(id)).map(|content| content.name.clone()))
+        .or_else(|| state.file_object(FileObjectId(id)).map(|file_object| file_object.name.clone()))
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 //! token is in a secret. Labels select them, so that a stack can supply its own.
 
 use crate::ids::{PayloadId, ServiceId};
-use crate::model::{ContentKind, Labels, Node, NodeStatus, Observed, Task};
+use crate::model::{FileObjectKind, Labels, Node, NodeStatus, Observed, Task};
 use crate::state::State;
 use std::cmp::Reverse;
 
@@ -43,7 +43,7 @@ pub fn find_solver(state: &State, host: &str) -> Option<DnsSolver> {
         let match_length = match_length(labels, host).filter(|_| !args.is_empty())?;
         Some((match_length, DnsSolver::Command { service: service.id, words: args }))
     });
-    let secrets = state.contents().filter(|content| content.kind == ContentKind::Secret);
+    let secrets = state.file_objects().filter(|file_object| file_object.kind == FileObjectKind::Secret);
     let providers = secrets.filter_map(|secret| {
         let name = secret.labels.get(SOLVER_LABEL)?.clone();
         let match_length = match_length(&secret.labels, host)?;

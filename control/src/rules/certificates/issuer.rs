@@ -1,6 +1,6 @@
 //! Which CA issues the certificate of a host, and what happens to certificates when that changes.
 
-use crate::model::{Acme, Content, ContentKind, HostCertificate, InternalCa, Settings};
+use crate::model::{Acme, FileObject, FileObjectKind, HostCertificate, InternalCa, Settings};
 use crate::state::{Change, State};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -112,9 +112,9 @@ pub fn internal_ca_after_enable(
 }
 
 /// The secret of the cluster's own CA, once it exists.
-pub fn internal_ca(state: &State) -> Option<&Arc<Content>> {
+pub fn internal_ca(state: &State) -> Option<&Arc<FileObject>> {
     state
-        .content_by_name(ContentKind::Secret, INTERNAL_CA_SECRET)
+        .file_object_by_name(FileObjectKind::Secret, INTERNAL_CA_SECRET)
         .filter(|it| it.labels.contains_key(INTERNAL_CA_SECRET))
 }
 

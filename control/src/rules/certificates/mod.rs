@@ -20,7 +20,7 @@ pub use renew::{hosts_to_renew, request_renewal};
 
 use crate::level;
 use crate::model::{
-    ACME_LABEL, Acme, CERTIFICATE_LABEL, ContentKind, HostCertificate, OrderFailure, Protocol, Service,
+    ACME_LABEL, Acme, CERTIFICATE_LABEL, FileObjectKind, HostCertificate, OrderFailure, Protocol, Service,
 };
 use crate::rejection::Rejection;
 use crate::rules::http;
@@ -213,20 +213,22 @@ pub fn certificates_in_changes<'a>(
     changes: &'a [Change],
 ) -> Vec<(&'a str, &'a [u8], bool)> {
     let stored = changes.iter().filter_map(|change| {
-        let (content, labels, payload) = match change {
-            Change::CreateContent(content) => {
-                (&**content, &content.labels, content.current_version().1.payload)
+        let (file_object, labels, payload) = match change {
+            Change::CreateFileObject(file_object) => {
+                (&**file_object, &file_object.labels, file_object.current_version().1.payload)
             }
-            Change::UpdateContent { content, labels, payload, .. } => {
-                let content = &**state.content(*content)?;
-                let unchanged = (!content.is_certificate()).then(|| content.current_version().1.payload);
-                (content, labels, payload.or(unchanged)?)
+            Change::UpdateFileObject { file_object, labels, payload, .. } => {
+                let file_object = &**state.file_object(*file_object)?;
+                let unchanged =
+                    (!file_object.is_certificate()).then(|| file_object.current_version().1.payload);
+                (file_object, labels, payload.or(unchanged)?)
             }
             _ => return None,
         };
-        let is_certificate = content.kind == ContentKind::Secret && labels.contains_key(CERTIFICATE_LABEL);
+        let is_certificate =
+            file_object.kind == FileObjectKind::Secret && labels.contains_key(CERTIFICATE_LABEL);
         let bytes = &state.payload(payload).filter(|_| is_certificate)?.bytes.0;
-        Some((content.name.as_str(), &**bytes, labels.contains_key(ACME_LABEL)))
+        Some((file_object.name.as_str(), &**bytes, labels.contains_key(ACME_LABEL)))
     });
     stored.collect()
 }
@@ -258,7 +260,7 @@ pub fn accepts_import(state: &State, host: &str) -> bool {
 
 /// Whether the certificate exists. An administrator may have removed its secret.
 pub(crate) fn certificate_exists(state: &State, record: &HostCertificate) -> bool {
-    record.secret.is_some_and(|secret| state.content(secret).is_some())
+    record.secret.is_some_and(|secret| state.file_object(secret).is_some())
 }
 
 /// An ACME challenge type.
@@ -392,7 +394,7 @@ pub(crate) fn check_acme_settings(state: &State, acme: &Acme) -> Result<(), Reje
     if !acme.eab_kid.is_empty() {
         crate::rules::support::require_feature_level(state, level::HTTP_OPTIONS, "external account binding")?;
         let missing = || Rejection::NotFound(format!("no such secret: {}", acme.eab_secret));
-        state.content_by_name(ContentKind::Secret, &acme.eab_secret).ok_or_else(missing)?;
+        state.file_object_by_name(FileObjectKind::Secret, &acme.eab_secret).ok_or_else(missing)?;
     }
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! The progress of an ACME order. Each step produces a new version of the host's certificate record.
 
 use super::DAY;
-use crate::ids::{ContentId, PayloadId};
+use crate::ids::{FileObjectId, PayloadId};
 use crate::level;
 use crate::model::{CertificateOrder, ChallengeResponse, HostCertificate, OrderFailure};
 use crate::state::Change;
@@ -114,7 +114,7 @@ impl HostCertificate {
     /// Records that the CA has issued the certificate, which is stored in this secret.
     pub fn issue(
         mut self,
-        secret: ContentId,
+        secret: FileObjectId,
         expires_at: Timestamp,
         renew_at: Timestamp,
         now: Timestamp,

@@ -1,7 +1,7 @@
 use super::*;
 use crate::admission::{BootstrapNode, Request, RequestResult, RestoreMode, admit, restore};
 use crate::dispatch::endpoints;
-use crate::ids::{ContentId, NodeId, PayloadId};
+use crate::ids::{FileObjectId, NodeId, PayloadId};
 use crate::model::{
     Availability, ChallengeResponse, Description, NodeStatus, PortMode, RedactedBytes, Settings,
 };
@@ -225,7 +225,7 @@ fn a_certificate_is_renewed_when_the_ca_advises_or_after_two_thirds_of_its_life(
 }
 
 /// A cluster whose host `a.test` has a certificate from an unrecorded CA, which is renewed after 60 days.
-fn certified() -> (Testbed, ContentId) {
+fn certified() -> (Testbed, FileObjectId) {
     let mut testbed = cluster(&["a.test"]);
     let (id, _) = secret(&mut testbed, Default::default());
     let now = testbed.now;
@@ -238,7 +238,7 @@ fn certified() -> (Testbed, ContentId) {
 
 #[test]
 fn a_certificate_is_ordered_at_once_when_it_is_removed_or_requested_or_the_ca_changes() {
-    let remove = Request::RemoveContent { kind: ContentKind::Secret, content: "x".into() };
+    let remove = Request::RemoveFileObject { kind: FileObjectKind::Secret, file_object: "x".into() };
     let renew = Request::RenewCertificates { hosts: vec!["a.test".into()] };
     for request in [remove, renew, acme("https://production.test/directory")] {
         let (mut testbed, _) = certified();
@@ -246,7 +246,7 @@ fn a_certificate_is_ordered_at_once_when_it_is_removed_or_requested_or_the_ca_ch
         for _ in 0..5 {
             record(&mut testbed, "a.test", |known| known.with_failure(&OrderError::default(), now));
         }
-        if matches!(request, Request::RemoveContent { .. }) {
+        if matches!(request, Request::RemoveFileObject { .. }) {
             record(&mut testbed, "a.test", |known| HostCertificate { failure: None, ..known });
         }
         testbed.submit(&request).expect("a valid request");
@@ -333,7 +333,7 @@ fn a_host_without_a_route_is_forgotten_when_its_certificate_has_expired() {
     let mut testbed = cluster(&["a.test"]);
     let now = testbed.now;
     let expires_at = now.after(90 * DAY);
-    record(&mut testbed, "b.test", |known| known.issue(ContentId(1), expires_at, expires_at, now));
+    record(&mut testbed, "b.test", |known| known.issue(FileObjectId(1), expires_at, expires_at, now));
     assert_eq!(
         poll_due_work(&testbed),
         DueWork { hosts_to_order: vec!["a.test".into()], hosts_to_delete: vec![], next: Some(expires_at) }
@@ -474,16 +474,16 @@ fn the_solver_command_runs_on_a_ready_node() {
     assert_eq!(solver_location(&testbed), None);
 }
 
-fn secret(testbed: &mut Testbed, labels: crate::model::Labels) -> (ContentId, PayloadId) {
+fn secret(testbed: &mut Testbed, labels: crate::model::Labels) -> (FileObjectId, PayloadId) {
     let Ok(RequestResult::Payload(payload)) =
         testbed.submit(&Request::AddPayload(RedactedBytes(b"x".as_slice().into())))
     else {
         panic!("no payload");
     };
-    let kind = crate::model::ContentKind::Secret;
+    let kind = crate::model::FileObjectKind::Secret;
     let name = "x".to_owned();
-    let secret = crate::admission::ContentSpec { kind, name, labels, template: false, payload };
-    let Ok(RequestResult::Content(id)) = testbed.submit(&Request::CreateContent(secret)) else {
+    let secret = crate::admission::FileObjectSpec { kind, name, labels, template: false, payload };
+    let Ok(RequestResult::FileObject(id)) = testbed.submit(&Request::CreateFileObject(secret)) else {
         panic!("no secret")
     };
     (id, payload)

@@ -31,7 +31,7 @@ fn rewind_timestamps(mut snapshot: Snapshot, now: Timestamp) -> Snapshot {
 
 #[cfg(test)]
 mod tests {
-    use crate::ids::{ContentId, PayloadId};
+    use crate::ids::{FileObjectId, PayloadId};
     use crate::model::{Desired, HostCertificate, Observed};
     use crate::rules::certificates::OrderError;
     use crate::state::Change;
@@ -91,7 +91,7 @@ mod tests {
         let expires_at = testbed.now.after(129_600 * MINUTE);
         let busy = OrderError { pause: Some(10 * MINUTE), is_final: true, ..OrderError::default() };
         let failed = HostCertificate::new("a.test").begin(PayloadId(1), ahead).with_failure(&busy, ahead);
-        let issued = HostCertificate::new("b.test").issue(ContentId(1), expires_at, expires_at, ahead);
+        let issued = HostCertificate::new("b.test").issue(FileObjectId(1), expires_at, expires_at, ahead);
         testbed.commit(vec![failed.into_change(), issued.into_change()]).expect("nobody else writes");
 
         testbed.now = began.after(MINUTE);

@@ -4,7 +4,7 @@ use super::Transaction;
 use crate::ids::ServiceId;
 use crate::model::history::{self, Selector};
 use crate::model::{
-    ContentFile, PendingSpec, Release, Reversal, RevisionCause, RevisionOutcome, RevisionRecord, Service,
+    FileReference, PendingSpec, Release, Reversal, RevisionCause, RevisionOutcome, RevisionRecord, Service,
     ServiceSpec,
 };
 use std::collections::BTreeSet;
@@ -101,35 +101,35 @@ impl Transaction {
     /// When the last service that uses a rotated value is rolled back from it, the earlier value becomes current again.
     /// The next deployment would otherwise bring it back. A return to that value reinstates it.
     pub(super) fn reject_undone_rotations(&mut self, old: &Service, new: &Service) {
-        for restored in new.spec.task.content_files() {
+        for restored in new.spec.task.file_references() {
             let Some(undone) = old
                 .spec
                 .task
-                .matching_content_file(restored)
+                .matching_file_reference(restored)
                 .filter(|undone| undone.version != restored.version)
             else {
                 continue;
             };
-            let Ok(mut content) = self.require_content(restored.content) else { continue };
-            let current = content.current_version().0;
+            let Ok(mut file_object) = self.require_file_object(restored.file_object) else { continue };
+            let current = file_object.current_version().0;
             let has_other_user =
                 self.state.services().filter(|other| other.id != new.id && !other.spec.mode.is_job()).any(
                     |other| {
                         other
                             .spec
                             .task
-                            .content_files()
-                            .any(|file| file.content == content.id && file.version > restored.version)
+                            .file_references()
+                            .any(|file| file.file_object == file_object.id && file.version > restored.version)
                     },
                 );
             let is_undone = undone.version == current
                 && !has_other_user
-                && !content.is_certificate()
-                && content.versions.contains_key(&restored.version);
+                && !file_object.is_certificate()
+                && file_object.versions.contains_key(&restored.version);
 
             // Undoing a rotation also passes over what lies between, such as the value of a withdrawn canary.
-            let undoes_rotation = is_undone && content.current_version().1.rotated;
-            for (number, version) in content
+            let undoes_rotation = is_undone && file_object.current_version().1.rotated;
+            for (number, version) in file_object
                 .versions
                 .range_mut(restored.version..)
                 .rev()
@@ -137,8 +137,8 @@ impl Transaction {
             {
                 version.rejected = *number > restored.version && (version.rejected || is_undone);
             }
-            if content.current_version().0 != current {
-                self.put_content(content);
+            if file_object.current_version().0 != current {
+                self.put_file_object(file_object);
             }
         }
     }
@@ -154,9 +154,9 @@ impl Transaction {
         let Some((run, record)) = last_run else { return false };
 
         let mut spec = spec.clone();
-        for file in spec.content_files_mut() {
+        for file in spec.file_references_mut() {
             // A secret that was removed and created again has another ID.
-            let mut used = run.spec.task.content_files();
+            let mut used = run.spec.task.file_references();
             let Some(used) = used.find(|used| used.name == file.name && used.target == file.target) else {
                 continue;
             };
@@ -164,7 +164,7 @@ impl Transaction {
                 || self.is_rotated(used)
                 || self.state.has_same_data(used.payload, file.payload)
             {
-                file.content = used.content;
+                file.file_object = used.file_object;
                 file.version = used.version;
                 file.payload = used.payload;
             }
@@ -177,9 +177,11 @@ impl Transaction {
         RevisionCause::between(old, new, |file| self.is_rotated(file))
     }
 
-    fn is_rotated(&self, file: &ContentFile) -> bool {
-        let version =
-            self.state.content(file.content).and_then(|content| content.versions.get(&file.version));
+    fn is_rotated(&self, file: &FileReference) -> bool {
+        let version = self
+            .state
+            .file_object(file.file_object)
+            .and_then(|file_object| file_object.versions.get(&file.version));
         version.is_some_and(|version| version.rotated)
     }
 

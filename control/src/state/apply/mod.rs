@@ -7,8 +7,8 @@ mod autoscale;
 mod backups;
 mod certificates;
 mod clock;
-mod contents;
 mod cron;
+mod file_objects;
 mod gateways;
 mod history;
 mod manifests;
@@ -249,11 +249,13 @@ impl Transaction {
             Change::ReplaceDefaultNetwork(network) => self.replace_default_network(network),
             Change::SetGateway { node, network, address } => self.set_gateway(*node, *network, *address),
             Change::AddPayload(payload) => self.add_payload(payload),
-            Change::CreateContent(content) => self.create_content(content),
-            Change::UpdateContent { content, version, labels, payload, is_rotation } => {
-                self.update_content(*content, *version, labels, *payload, *is_rotation)
+            Change::CreateFileObject(file_object) => self.create_file_object(file_object),
+            Change::UpdateFileObject { file_object, version, labels, payload, is_rotation } => {
+                self.update_file_object(*file_object, *version, labels, *payload, *is_rotation)
             }
-            Change::RemoveContent { content, version } => self.remove_content(*content, *version),
+            Change::RemoveFileObject { file_object, version } => {
+                self.remove_file_object(*file_object, *version)
+            }
             Change::DropPayloads => {
                 self.drop_payloads();
                 Ok(())

@@ -3,7 +3,7 @@
 use super::Transaction;
 use crate::ids::{NetworkId, ServiceId, TaskId};
 use crate::model::{
-    Canary, CanaryPhase, Content, Declaration, Desired, Endpoint, Labels, Network, PendingSpec, PortMode,
+    Canary, CanaryPhase, Declaration, Desired, Endpoint, FileObject, Labels, Network, PendingSpec, PortMode,
     Rebalance, Reversal, Revision, Rollout, Service, ServiceSpec, UpdateState, UpdateStatus, describe_for,
     namespace_of, same_namespace,
 };
@@ -378,9 +378,9 @@ impl Transaction {
                 let network = Network::clone(&*self.require_network(id)?);
                 self.put_network(Network { declaration, ..network });
             }
-            Object::Content(id) => {
-                let content = self.require_content(id)?;
-                self.put_content(Content { declaration, ..content });
+            Object::FileObject(id) => {
+                let file_object = self.require_file_object(id)?;
+                self.put_file_object(FileObject { declaration, ..file_object });
             }
             Object::Cluster | Object::Node(_) | Object::Task(_) => {
                 return stale_error("only services, networks, secrets and configs can belong to a stack");

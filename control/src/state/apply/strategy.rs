@@ -1,7 +1,7 @@
 //! The effects of an update on a service's canary and stable revision.
 
 use super::Transaction;
-use crate::ids::{ContentId, PayloadId};
+use crate::ids::{FileObjectId, PayloadId};
 use crate::model::{
     Canary, CanaryConfig, CanaryPhase, Desired, ReleaseOutcome, Service, Task, TaskSpec, UpdateState,
 };
@@ -54,32 +54,33 @@ impl Transaction {
         let Some(stable) = stable.filter(|it| it.spec.task == new.spec.task) else { return };
         // Never reject secret or config versions that predate this rollout; other services may already depend on them.
         let since = stable.since.min(old.rollout.at);
-        for tried in old.spec.task.content_files() {
+        for tried in old.spec.task.file_references() {
             // The stable tasks may have an earlier secret of that name, which was removed and created again.
             let namesake = || {
                 stable
                     .spec
                     .task
-                    .content_files()
+                    .file_references()
                     .find(|file| file.name == tried.name && file.target == tried.target)
             };
-            let Some(stable_file) = stable.spec.task.matching_content_file(tried).or_else(namesake) else {
+            let Some(stable_file) = stable.spec.task.matching_file_reference(tried).or_else(namesake) else {
                 continue;
             };
-            let Ok(mut content) = self.require_content(tried.content) else { continue };
-            let (_, current) = content.current_version();
+            let Ok(mut file_object) = self.require_file_object(tried.file_object) else { continue };
+            let (_, current) = file_object.current_version();
             // Never reject a certificate: gateways already serve the new version, and the previous version may be about
             // to expire.
-            if content.is_certificate() || !self.state.has_same_data(current.payload, tried.payload) {
+            if file_object.is_certificate() || !self.state.has_same_data(current.payload, tried.payload) {
                 continue;
             }
-            let is_only_change = differs_only_in_payload(&old.spec.task, &stable.spec.task, content.id);
-            let releases = content.declaration.iter().flat_map(|it| self.state.releases_of(&it.owner));
+            let is_only_change = differs_only_in_payload(&old.spec.task, &stable.spec.task, file_object.id);
+            let releases = file_object.declaration.iter().flat_map(|it| self.state.releases_of(&it.owner));
             let unsuccessful = releases.filter(|it| it.outcome != Some(ReleaseOutcome::Succeeded));
-            let declared = unsuccessful.flat_map(|it| &it.set.contents);
-            let declared = declared.filter(|it| (it.kind, &it.name) == (content.kind, &content.name));
+            let declared = unsuccessful.flat_map(|it| &it.set.file_objects);
+            let declared = declared.filter(|it| (it.kind, &it.name) == (file_object.kind, &file_object.name));
             let declared = Vec::from_iter(declared.map(|it| it.payload));
-            let newer = content.versions.values_mut().filter(|it| !it.rejected).skip(1).collect::<Vec<_>>();
+            let newer =
+                file_object.versions.values_mut().filter(|it| !it.rejected).skip(1).collect::<Vec<_>>();
             let mut has_changed = false;
             for version in newer.into_iter().rev() {
                 let is_same = |other: &PayloadId| self.state.has_same_data(version.payload, *other);
@@ -94,7 +95,7 @@ impl Transaction {
                 has_changed |= version.rejected;
             }
             if has_changed {
-                self.put_content(content);
+                self.put_file_object(file_object);
             }
         }
     }
@@ -122,10 +123,12 @@ impl Transaction {
 }
 
 /// Whether a canary differs from its stable revision only in the data of one secret or config.
-fn differs_only_in_payload(canary: &TaskSpec, stable: &TaskSpec, content: ContentId) -> bool {
+fn differs_only_in_payload(canary: &TaskSpec, stable: &TaskSpec, file_object: FileObjectId) -> bool {
     let mut task = TaskSpec { force: stable.force, ..canary.clone() };
-    for (_, file) in task.containers.iter_mut().flat_map(|it| it.options.content_files_mut()) {
-        if let Some(stable_file) = stable.matching_content_file(file).filter(|it| it.content == content) {
+    for (_, file) in task.containers.iter_mut().flat_map(|it| it.options.file_references_mut()) {
+        if let Some(stable_file) =
+            stable.matching_file_reference(file).filter(|it| it.file_object == file_object)
+        {
             file.version = stable_file.version;
             file.payload = stable_file.payload;
         }

@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use instant_acme::{Account, AccountCredentials, ExternalAccountKey, NewAccount};
-use rswarm_control::model::{Acme, Content, ContentKind, Labels};
+use rswarm_control::model::{Acme, FileObject, FileObjectKind, Labels};
 use rswarm_control::report::interpreted_secrets::ACME_ACCOUNT_LABEL;
 use rswarm_control::state::State;
 use std::sync::Arc;
@@ -39,8 +39,9 @@ impl OrderManager {
         let mut unstored = self.account.lock().await;
         let state = self.cluster.state();
         let secret = secret_with_label(&state, ACME_ACCOUNT_LABEL, &acme.server);
-        let is_bound =
-            |it: &&Arc<Content>| acme.eab_kid.is_empty() || it.labels.get(EAB_LABEL) == Some(&acme.eab_kid);
+        let is_bound = |it: &&Arc<FileObject>| {
+            acme.eab_kid.is_empty() || it.labels.get(EAB_LABEL) == Some(&acme.eab_kid)
+        };
         if let Some(secret) = secret.filter(is_bound) {
             let stored = state
                 .payload(secret.current_version().1.payload)
@@ -102,7 +103,7 @@ async fn register(state: &State, acme: &Acme, https: &HttpsClient) -> Result<Vec
 /// The external account binding (EAB) key.
 fn external_account_key(state: &State, acme: &Acme) -> Result<ExternalAccountKey> {
     let name = &acme.eab_secret;
-    let secret = state.content_by_name(ContentKind::Secret, name);
+    let secret = state.file_object_by_name(FileObjectKind::Secret, name);
     let text = secret
         .and_then(|it| super::payload_text(state, it.current_version().1.payload))
         .with_context(|| format!("no such secret: {name}"))?;

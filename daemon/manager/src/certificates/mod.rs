@@ -22,10 +22,11 @@ use futures_util::stream::FuturesUnordered;
 use rswarm_base::clock;
 use rswarm_base::identity::ca;
 use rswarm_base::rpc::dial::Dialer;
-use rswarm_control::admission::{ContentSpec, Request, RequestResult};
+use rswarm_control::admission::{FileObjectSpec, Request, RequestResult};
 use rswarm_control::ids::PayloadId;
 use rswarm_control::model::{
-    ACME_LABEL, CERTIFICATE_LABEL, Content, ContentKind, HostCertificate, Labels, NodeStatus, RedactedBytes,
+    ACME_LABEL, CERTIFICATE_LABEL, FileObject, FileObjectKind, HostCertificate, Labels, NodeStatus,
+    RedactedBytes,
 };
 use rswarm_control::rules::certificates::{self, Issuer, OrderError};
 use rswarm_control::state::{Change, State};
@@ -177,11 +178,13 @@ impl OrderManager {
     /// Adopts certificates that an administrator has imported, so that the cluster renews them.
     async fn adopt_imported(&self) {
         let state = self.cluster.state();
-        let imported = state.contents().filter_map(|content| {
-            let host =
-                content.labels.get(ACME_LABEL).filter(|host| certificates::accepts_import(&state, host))?;
-            let valid = ca::validity(&payload_text(&state, content.current_version().1.payload)?).ok()?;
-            Some((host.clone(), content.id, valid))
+        let imported = state.file_objects().filter_map(|file_object| {
+            let host = file_object
+                .labels
+                .get(ACME_LABEL)
+                .filter(|host| certificates::accepts_import(&state, host))?;
+            let valid = ca::validity(&payload_text(&state, file_object.current_version().1.payload)?).ok()?;
+            Some((host.clone(), file_object.id, valid))
         });
         for (host, secret, valid) in imported.collect::<Vec<_>>() {
             let renew_at = certificates::renewal_time(&host, &valid, None);
@@ -196,8 +199,9 @@ impl OrderManager {
     /// Removes a certificate that has expired, and whose host has no route.
     async fn remove_expired(&self, state: &State, host: &str) -> Result<()> {
         let Some(existing) = state.certificate(host) else { return Ok(()) };
-        if let Some(secret) = existing.secret.filter(|secret| state.content(*secret).is_some()) {
-            let remove = Request::RemoveContent { kind: ContentKind::Secret, content: secret.to_string() };
+        if let Some(secret) = existing.secret.filter(|secret| state.file_object(*secret).is_some()) {
+            let remove =
+                Request::RemoveFileObject { kind: FileObjectKind::Secret, file_object: secret.to_string() };
             self.cluster.admit(&remove).await?;
         }
         let forget =
@@ -246,7 +250,7 @@ impl OrderManager {
         issuer: String,
     ) -> Result<()> {
         let state = self.cluster.state();
-        let existing = state.certificate(host).and_then(|existing| state.content(existing.secret?));
+        let existing = state.certificate(host).and_then(|existing| state.file_object(existing.secret?));
         // Also look the secret up by label, because a previous leader may have failed after storing the certificate but
         // before recording it.
         let existing = existing.or_else(|| secret_with_label(&state, ACME_LABEL, host));
@@ -270,17 +274,17 @@ impl OrderManager {
     /// Stores bytes as a new version of a secret, or as a new secret whose name starts with `name`.
     async fn store_secret(
         &self,
-        existing: Option<&Arc<Content>>,
+        existing: Option<&Arc<FileObject>>,
         name: &str,
         labels: Labels,
         bytes: Vec<u8>,
-    ) -> Result<rswarm_control::ContentId> {
-        let kind = ContentKind::Secret;
+    ) -> Result<rswarm_control::FileObjectId> {
+        let kind = FileObjectKind::Secret;
         let payload = self.store_payload(bytes).await?;
         let request = match existing {
-            Some(existing) => Request::UpdateContent {
+            Some(existing) => Request::UpdateFileObject {
                 kind,
-                content: existing.id.to_string(),
+                file_object: existing.id.to_string(),
                 version: None,
                 labels: Some(labels),
                 payload: Some(payload),
@@ -289,12 +293,13 @@ impl OrderManager {
                 let state = self.cluster.state();
                 let names = (2..).map(|number| format!("{name}-{number}"));
                 let mut names = std::iter::once(name.to_owned()).chain(names);
-                let name = names.find(|name| state.content_by_name(kind, name).is_none()).unwrap_or_default();
-                Request::CreateContent(ContentSpec { kind, name, labels, template: false, payload })
+                let name =
+                    names.find(|name| state.file_object_by_name(kind, name).is_none()).unwrap_or_default();
+                Request::CreateFileObject(FileObjectSpec { kind, name, labels, template: false, payload })
             }
         };
         match self.cluster.admit(&request).await?.0 {
-            RequestResult::Content(id) => Ok(id),
+            RequestResult::FileObject(id) => Ok(id),
             _ => bail!("unexpected response while storing the secret"),
         }
     }
@@ -315,7 +320,7 @@ impl OrderManager {
     /// A host's current certificate, with its key.
     fn current_certificate(&self, host: &str) -> Option<String> {
         let state = self.cluster.state();
-        let secret = state.content(state.certificate(host)?.secret?)?;
+        let secret = state.file_object(state.certificate(host)?.secret?)?;
         payload_text(&state, secret.current_version().1.payload)
     }
 }
@@ -329,20 +334,20 @@ impl CertificateCoverage {
     /// Returns the hostnames that user-supplied certificates cover, parsing only certificates that are not cached yet.
     /// See [`covered_names`].
     fn names(&mut self, state: &State, now: Timestamp) -> BTreeSet<String> {
-        let by_payload: BTreeMap<PayloadId, &Arc<Content>> = state
-            .contents()
-            .filter(|content| content.is_certificate())
-            .map(|content| (content.current_version().1.payload, content))
+        let by_payload: BTreeMap<PayloadId, &Arc<FileObject>> = state
+            .file_objects()
+            .filter(|file_object| file_object.is_certificate())
+            .map(|file_object| (file_object.current_version().1.payload, file_object))
             .collect();
         self.0.retain(|payload, _| by_payload.contains_key(payload));
         let mut covered = BTreeSet::new();
-        for (payload, content) in by_payload {
+        for (payload, file_object) in by_payload {
             let read = || {
                 let pem = payload_text(state, payload)?;
                 Some((rswarm_gateway::certificate_names(&pem).ok()?, ca::validity(&pem).ok()?))
             };
             let (names, valid) = self.0.entry(payload).or_insert_with(|| read().unwrap_or_default());
-            match content.labels.get(ACME_LABEL) {
+            match file_object.labels.get(ACME_LABEL) {
                 None if valid.end > now.0 / 1000 => covered.extend(names.iter().cloned()),
                 // An imported certificate may cover several hosts, or a domain that the cluster cannot validate. Those
                 // hosts get their own certificates once it is due for renewal.
@@ -363,7 +368,7 @@ fn payload_text(state: &State, id: PayloadId) -> Option<String> {
 }
 
 /// The secret with this label.
-fn secret_with_label<'a>(state: &'a State, label: &str, value: &str) -> Option<&'a Arc<Content>> {
-    let mut secrets = state.contents().filter(|content| content.kind == ContentKind::Secret);
-    secrets.find(|content| content.labels.get(label).is_some_and(|actual| actual == value))
+fn secret_with_label<'a>(state: &'a State, label: &str, value: &str) -> Option<&'a Arc<FileObject>> {
+    let mut secrets = state.file_objects().filter(|file_object| file_object.kind == FileObjectKind::Secret);
+    secrets.find(|file_object| file_object.labels.get(label).is_some_and(|actual| actual == value))
 }

@@ -11,7 +11,7 @@ use rswarm_base::{audit_queue, builds, registry_credentials};
 use rswarm_builder::{Node, StepNetwork};
 use rswarm_containers::image::{Image, Platform, PullProgress, Reference, Store};
 use rswarm_control::admission::host_access::{self, HostAccess};
-use rswarm_control::model::{ContentKind, DEFAULT_NAMESPACE, namespace_of, qualify};
+use rswarm_control::model::{DEFAULT_NAMESPACE, FileObjectKind, namespace_of, qualify};
 use rswarm_control::rules::access::Action;
 use rswarm_control::rules::audit;
 use rswarm_control::state::State;
@@ -124,12 +124,14 @@ impl Node for BuildNode {
             let caller = &self.call.caller;
             let name = qualify(self.images.namespace().unwrap_or(DEFAULT_NAMESPACE), name);
             let namespace = namespace_of(&name);
-            caller.require(Action::WriteContent, namespace).map_err(|error| self.deny(&error.to_string()))?;
+            caller
+                .require(Action::WriteFileObject, namespace)
+                .map_err(|error| self.deny(&error.to_string()))?;
             // Apply the same access check as for backup credentials, because a build also reads the secret directly
             // instead of through a service.
             host_access::check_backup_credentials(&state, caller, &name)
                 .map_err(|error| self.deny(&error.to_string()))?;
-            let secret = state.content_by_name(ContentKind::Secret, &name);
+            let secret = state.file_object_by_name(FileObjectKind::Secret, &name);
             let payload = secret.and_then(|secret| state.payload(secret.current_version().1.payload));
             let payload = payload
                 .with_context(|| format!("the cluster has no secret {name:?}: see `rswarm secret ls`"))?;

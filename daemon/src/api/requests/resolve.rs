@@ -6,7 +6,7 @@ use crate::api::image_digests::{OnRefusal, ResolvedImages};
 use crate::api::set_images::keep_existing_digests;
 use futures_util::future::try_join_all;
 use rswarm_control::admission::{
-    OwnedObjects, Request, RequestOptions, check_older_client, find_content, find_release, find_service,
+    OwnedObjects, Request, RequestOptions, check_older_client, find_file_object, find_release, find_service,
 };
 use rswarm_control::model::{DeclaredSet, ServiceSpec, namespace_of, qualify};
 use rswarm_control::reconcile::volumes;
@@ -41,8 +41,8 @@ impl Control {
             | Request::RemoveService { service } => {
                 *service = find_service(view, service).map_err(rejected)?.id.to_string();
             }
-            Request::UpdateContent { kind, content, .. } => {
-                *content = find_content(view, *kind, content).map_err(rejected)?.id.to_string();
+            Request::UpdateFileObject { kind, file_object, .. } => {
+                *file_object = find_file_object(view, *kind, file_object).map_err(rejected)?.id.to_string();
             }
             Request::ApplySet(set) => {
                 self.authorize_set(origin_node, set)?;

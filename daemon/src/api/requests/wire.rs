@@ -2,7 +2,7 @@
 
 use super::Submitted;
 use crate::api::control::{parse_node_update, parse_spec, version, with_author};
-use crate::api::{contents, set};
+use crate::api::{file_objects, set};
 use rswarm_control::admission::{DataPolicy, ProjectAction, ProjectChange, Request, RequestOptions};
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::planned_request::What;
@@ -54,9 +54,9 @@ pub(in crate::api) fn parse(message: What) -> Result<Submitted, Status> {
         What::RemoveService(service) => Request::RemoveService { service },
         What::RemoveSet(pb::RemoveSetRequest { owner }) => Request::RemoveSet { owner },
         What::ChangeProject(change) => Request::ChangeProject(parse_project_change(change)?),
-        What::UpdateContent(mut update) => {
+        What::UpdateFileObject(mut update) => {
             let author = take(&mut update.author);
-            with_author(author, contents::update(update)?)
+            with_author(author, file_objects::update(update)?)
         }
         What::UpdateNode(update) => Request::UpdateNode(parse_node_update(update)?),
         What::Rebalance(pb::RebalanceRequest { services, author }) => {
@@ -77,7 +77,7 @@ pub(in crate::api) fn planned_message(request: pb::PlannedRequest) -> Result<Wha
     match &mut message {
         What::UpdateService(update) => update.version = 0,
         What::RollbackService(rollback) => rollback.version = 0,
-        What::UpdateContent(update) => update.version = 0,
+        What::UpdateFileObject(update) => update.version = 0,
         What::UpdateNode(update) => update.version = 0,
         _ => {}
     }
@@ -99,8 +99,8 @@ pub(in crate::api) fn copy_resolved(request: &Request, message: &mut What) {
             promote.service.clone_from(service)
         }
         (Request::RemoveService { service }, What::RemoveService(removed)) => removed.clone_from(service),
-        (Request::UpdateContent { content, .. }, What::UpdateContent(update)) => {
-            update.content.clone_from(content)
+        (Request::UpdateFileObject { file_object, .. }, What::UpdateFileObject(update)) => {
+            update.file_object.clone_from(file_object)
         }
         (Request::ApplySet(set), What::ApplySet(wire)) => {
             *wire = pb::DeclaredSet {

@@ -12,7 +12,7 @@ use rswarm_control::admission::{OwnedObjects, Request, qualified_set};
 use rswarm_control::leader::sync::{
     Blocker, SourceObject, StackSource, caller, confirmation, declared_form, pause_notice, removed_stacks,
 };
-use rswarm_control::model::{ContainerSpec, ContentKind, DeclaredSet, GitSync, namespace_of};
+use rswarm_control::model::{ContainerSpec, DeclaredSet, FileObjectKind, GitSync, namespace_of};
 use rswarm_control::reconcile::namespaces::check_image;
 use rswarm_control::state::State;
 use rswarm_kubernetes::sync::Planner;
@@ -84,7 +84,7 @@ impl Control {
         let pinned = self.pin_set_digests(&(self.local_node_id)(), state, set).await;
         // The lookup cannot use a pull secret that the same commit creates, but the nodes can.
         let brings_pull_secret = set.source_kind().is_kubernetes()
-            && set.contents.iter().any(|content| content.kind == ContentKind::Credential);
+            && set.file_objects.iter().any(|file_object| file_object.kind == FileObjectKind::Credential);
         if !brings_pull_secret {
             let failures = pinned.map_err(to_image_blocker)?.failures;
             if let Some(image) = unresolved_image(state, set) {

@@ -4,7 +4,7 @@ mod declare;
 pub mod load;
 pub mod tree;
 
-pub use declare::{KnownKey, content_name, keys, read, service_name};
+pub use declare::{KnownKey, file_object_name, keys, read, service_name};
 
 use crate::files::Diagnostic;
 use std::collections::{BTreeMap, BTreeSet};

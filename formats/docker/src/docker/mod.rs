@@ -4,7 +4,7 @@
 pub mod audit;
 pub mod container;
 pub mod container_id;
-pub mod content;
+pub mod file_object;
 pub mod health;
 pub mod lists;
 pub mod network;

@@ -6,7 +6,7 @@ use crate::short::host_address_text;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use rswarm_control::model::{
-    ContentFile, OnChange, RuntimeOptions, Seccomp, Swap, TaskField, TaskResources, Ulimit, Userns,
+    FileReference, OnChange, RuntimeOptions, Seccomp, Swap, TaskField, TaskResources, Ulimit, Userns,
 };
 use rswarm_control::util::huge_pages;
 use std::collections::BTreeMap;
@@ -72,17 +72,17 @@ pub(super) fn render_ulimits(limits: &BTreeMap<String, Ulimit>) -> Vec<Struct> {
     limits.iter().map(ulimit).collect()
 }
 
-pub(super) fn secret_files(files: &[ContentFile]) -> Vec<Struct> {
+pub(super) fn secret_files(files: &[FileReference]) -> Vec<Struct> {
     render_file_references(["SecretID", "SecretName"], files)
 }
 
-pub(super) fn config_files(files: &[ContentFile]) -> Vec<Struct> {
+pub(super) fn config_files(files: &[FileReference]) -> Vec<Struct> {
     render_file_references(["ConfigID", "ConfigName"], files)
 }
 
 /// Renders secret or config references: Docker's keys, plus the version and the action to take when it changes.
-fn render_file_references([id, name]: [&'static str; 2], files: &[ContentFile]) -> Vec<Struct> {
-    let file = |file: &ContentFile| {
+fn render_file_references([id, name]: [&'static str; 2], files: &[FileReference]) -> Vec<Struct> {
+    let file = |file: &FileReference| {
         let target = Struct::new("ReferenceFileTarget")
             .with("Name", file.display_target())
             .with("UID", file.uid.to_string())
@@ -95,7 +95,7 @@ fn render_file_references([id, name]: [&'static str; 2], files: &[ContentFile]) 
         };
         Struct::new("Reference")
             .with("File", target)
-            .with(id, file.content.to_string())
+            .with(id, file.file_object.to_string())
             .with(name, &file.name)
             .with("Version", file.version)
             .with_nonempty("OnChange", on_change)

@@ -5,7 +5,7 @@ pub mod build;
 pub mod repository;
 pub mod set;
 
-use crate::draft::{ContentDraft, ServiceDraft};
+use crate::draft::{FileObjectDraft, ServiceDraft};
 use crate::note::FieldPath;
 use build::Build;
 use rswarm_control::admission::NetworkSpec;
@@ -56,7 +56,7 @@ pub struct ExistingObjects {
     /// Volumes that containers have written to. They stay mounted even if the project now only reads them.
     pub written_volumes: BTreeSet<String>,
     /// The configs and secrets, and whether each has the [`MOUNTED_FILE_LABEL`].
-    pub contents: BTreeMap<String, bool>,
+    pub file_objects: BTreeMap<String, bool>,
 }
 
 /// A relative path that services bind-mount. Its mounts refer to an upload of the local files, whose digest the caller
@@ -116,7 +116,7 @@ pub struct Declared {
     /// The networks, by name.
     pub networks: BTreeMap<String, NetworkSpec>,
     /// The secrets and configs.
-    pub contents: Vec<ContentDraft>,
+    pub file_objects: Vec<FileObjectDraft>,
     /// The kind and name of each external object: one that the services use but the files do not declare.
     pub external: BTreeSet<(&'static str, String)>,
     /// The host paths that Compose would create if they were missing.
@@ -160,7 +160,7 @@ impl Declared {
         }
         for ServiceDraft { spec, networks, .. } in self.services.values() {
             used.extend(networks.iter().map(|joined| ("network", joined.network.as_str())));
-            let files = spec.task.containers.iter().flat_map(|container| container.options.content_files());
+            let files = spec.task.containers.iter().flat_map(|container| container.options.file_references());
             used.extend(files.map(|(kind, file)| (kind.word(), file.name.as_str())));
             used.extend(spec.task.mounts().filter_map(|mount| match mount {
                 Mount::Volume { source, .. } => Some(("volume", source.as_str())),
@@ -168,7 +168,8 @@ impl Declared {
             }));
         }
         self.networks.retain(|name, _| used.contains(&("network", name.as_str())));
-        self.contents.retain(|content| used.contains(&(content.kind.word(), content.name.as_str())));
+        self.file_objects
+            .retain(|file_object| used.contains(&(file_object.kind.word(), file_object.name.as_str())));
         self.external.retain(|(kind, name)| used.contains(&(*kind, name.as_str())));
     }
 }

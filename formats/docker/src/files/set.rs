@@ -38,7 +38,7 @@ pub fn to_declared_set(owner: &str, origin: String, declared: Declared, mode: De
         owner: owner.to_owned(),
         origin,
         networks: networks.into_values().collect(),
-        contents: Vec::new(),
+        file_objects: Vec::new(),
         recreates: services.keys().filter(is_recreated).cloned().collect(),
         services: services.into_values().map(service).collect(),
         cron_jobs,

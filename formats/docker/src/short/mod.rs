@@ -4,7 +4,7 @@
 mod amounts;
 mod canary;
 mod containers;
-mod content_files;
+mod file_references;
 pub mod glob;
 mod limits;
 mod mounts;
@@ -20,7 +20,7 @@ pub use containers::{
     host_address_text, normalize_capability, parse_device, parse_extra_host, parse_host_address, parse_label,
     parse_ulimit, parse_userns,
 };
-pub use content_files::{on_change, parse_content_file, parse_permission_bits};
+pub use file_references::{on_change, parse_file_reference, parse_permission_bits};
 pub use limits::{parse_device_rate, parse_huge_pages, parse_permille, parse_storage_size, parse_swap};
 pub(crate) use mounts::{ShortMount, parse_scope};
 pub use mounts::{mount, parse_tmpfs, parse_volume};

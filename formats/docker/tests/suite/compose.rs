@@ -6,8 +6,8 @@ use keys::SHAPES;
 use proptest::prelude::*;
 use rswarm_control::admission::field_names;
 use rswarm_control::model::{
-    ContainerSpec, ContentFile, ContentKind, EnvVar, Mount, PortMode, PortSpec, Protocol, RestartCondition,
-    ServiceSpec, TaskSpec, VolumeSpec,
+    ContainerSpec, EnvVar, FileObjectKind, FileReference, Mount, PortMode, PortSpec, Protocol,
+    RestartCondition, ServiceSpec, TaskSpec, VolumeSpec,
 };
 use rswarm_formats::compose::{Options, keys, read};
 use rswarm_formats::draft::ServiceDraft;
@@ -107,8 +107,8 @@ fn port(published: Option<u16>, target: u16) -> PortSpec {
     }
 }
 
-fn file(name: &str, target: &str) -> ContentFile {
-    ContentFile { name: name.into(), target: target.into(), mode: 0o444, ..ContentFile::default() }
+fn file(name: &str, target: &str) -> FileReference {
+    FileReference { name: name.into(), target: target.into(), mode: 0o444, ..FileReference::default() }
 }
 
 fn volume(name: &str, read_only: bool) -> Mount {
@@ -248,11 +248,11 @@ fn a_selection_has_the_named_services_with_what_they_need() {
     let selected = |name: &str, has_dependencies| {
         let mut part = whole.clone();
         part.select(&[name.to_owned()].into(), has_dependencies);
-        let contents = part.contents.into_iter().map(|content| content.name);
+        let file_objects = part.file_objects.into_iter().map(|file_object| file_object.name);
         part.services
             .into_keys()
             .chain(part.networks.into_keys())
-            .chain(contents)
+            .chain(file_objects)
             .collect::<Vec<_>>()
             .join(" ")
     };
@@ -304,15 +304,17 @@ configs:
 ",
     );
     assert_eq!(diagnostics(&declared, Outcome::Rejected), [""; 0]);
-    let contents = &declared.contents;
-    let found = contents.iter().map(|content| (content.kind, content.name.as_str(), &content.bytes.0[..]));
-    let expected: [(ContentKind, &str, &[u8]); 3] = [
-        (ContentKind::Config, "shop_site", b"a: $b"),
-        (ContentKind::Secret, "shop_key", b"hunter2"),
-        (ContentKind::Secret, "shop_token", b"abc"),
+    let file_objects = &declared.file_objects;
+    let found = file_objects
+        .iter()
+        .map(|file_object| (file_object.kind, file_object.name.as_str(), &file_object.bytes.0[..]));
+    let expected: [(FileObjectKind, &str, &[u8]); 3] = [
+        (FileObjectKind::Config, "shop_site", b"a: $b"),
+        (FileObjectKind::Secret, "shop_key", b"hunter2"),
+        (FileObjectKind::Secret, "shop_token", b"abc"),
     ];
     assert_eq!(found.collect::<Vec<_>>(), expected);
-    assert!(contents[0].template && contents[0].labels["tier"] == "front");
+    assert!(file_objects[0].template && file_objects[0].labels["tier"] == "front");
     for (secret, message) in [
         ("{environment: NOPE}", "the variable `NOPE` is not set"),
         ("{file: none.txt}", "cannot read none.txt: no such file"),
@@ -332,9 +334,9 @@ fn a_file_beside_the_project_becomes_a_config() {
     let declared = with("volumes: ['./nginx.conf:/etc/nginx/nginx.conf:ro', './check.sh:/check']");
     assert_eq!(diagnostics(&declared, Outcome::Rejected), [""; 0]);
     let configs = &declared.services["shop_web"].spec.task.containers[0].options.configs;
-    let program = ContentFile { mode: 0o555, ..file("shop_check.sh", "/check") };
+    let program = FileReference { mode: 0o555, ..file("shop_check.sh", "/check") };
     assert_eq!(*configs, [file("shop_nginx.conf", "/etc/nginx/nginx.conf"), program]);
-    assert!(declared.contents.iter().any(|content| content.name == "shop_nginx.conf"));
+    assert!(declared.file_objects.iter().any(|file_object| file_object.name == "shop_nginx.conf"));
 }
 
 #[test]

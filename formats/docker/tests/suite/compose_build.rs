@@ -136,7 +136,7 @@ secrets:
   unset: {environment: UNSET}
 ";
     let declared = declare(project, &[]);
-    assert_eq!(Vec::from_iter(declared.contents.iter().map(|it| &it.name)), ["shop_both"]);
+    assert_eq!(Vec::from_iter(declared.file_objects.iter().map(|it| &it.name)), ["shop_both"]);
     assert!(declared.external.is_empty());
     let expected = map([
         ("both", Secret::Value(RedactedBytes(b"abc"[..].into()))),

@@ -46,7 +46,7 @@ fn mounts(declared: &Declared) -> String {
     });
     let files = container
         .options
-        .content_files()
+        .file_references()
         .map(|(kind, it)| format!("{}={kind},{:o},{}", it.target, it.mode, it.uid));
     volumes.chain(files).collect::<Vec<_>>().join(" ")
 }
@@ -95,7 +95,7 @@ fn a_nested_path_has_its_own_volume_inside_the_outer_one() {
 #[test]
 fn a_writable_file_stays_a_config_in_an_earlier_stack_and_for_replicas() {
     let earlier = |name: &str| ExistingObjects {
-        contents: [(name.to_owned(), false)].into(),
+        file_objects: [(name.to_owned(), false)].into(),
         ..ExistingObjects::default()
     };
     assert_eq!(mounts(&declare(&services("'./tool:/t'", ""), earlier("s_tool"))), "/t=config,555,0");

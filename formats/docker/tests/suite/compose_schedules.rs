@@ -171,7 +171,7 @@ fn a_selected_service_brings_the_policies_of_its_volumes_and_their_credentials()
         let mut part =
             valid(declared(&project(&format!("{{to: 's3://bucket/x', credentials: {credentials}}}"))));
         part.select(&[service.to_owned()].into(), true);
-        [part.backups.len(), part.contents.len(), part.external.len(), part.cron_jobs.len()]
+        [part.backups.len(), part.file_objects.len(), part.external.len(), part.cron_jobs.len()]
     };
     assert_eq!(select("s3", "shop_db"), [1, 1, 0, 0]);
     assert_eq!(select("shared", "shop_db"), [1, 0, 1, 0]);

@@ -3,9 +3,9 @@
 use crate::strategies::Sample;
 use proptest::strategy::{Strategy, ValueTree};
 use proptest::test_runner::TestRunner;
-use rswarm_control::model::{Content, Network, Service};
+use rswarm_control::model::{FileObject, Network, Service};
 use rswarm_formats::docker::value::{Struct, Value};
-use rswarm_formats::docker::{content, network, service};
+use rswarm_formats::docker::{file_object, network, service};
 use std::collections::BTreeMap;
 
 /// The structures that have a row of their own, with its title.
@@ -100,7 +100,7 @@ fn add_samples<T: Sample>(rows: &mut Rows, show: impl Fn(&T) -> Value) {
 fn the_manual_has_the_keys_that_inspect_shows() {
     let mut rows = Rows::new();
     add_samples::<Service>(&mut rows, service::render_service);
-    add_samples::<Content>(&mut rows, |config| content::render_content(config, None));
+    add_samples::<FileObject>(&mut rows, |config| file_object::render_file_object(config, None));
     add_samples::<Network>(&mut rows, network::render_network);
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/json.md");
     let mut page = include_str!("../../../../docs/json.md").to_owned();

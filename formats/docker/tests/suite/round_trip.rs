@@ -293,7 +293,7 @@ fn container(container: &mut ContainerSpec) {
             Device { source: "/dev/a".into(), target: word(&device.target), access: "rw".into() }
         };
     }
-    for (_, file) in profile.content_files_mut() {
+    for (_, file) in profile.file_references_mut() {
         signed(&mut file.version);
         if file.target == rswarm_control::model::local_name(&file.name) {
             file.target.clear();
@@ -366,7 +366,7 @@ fn without_hidden_fields(mut spec: ServiceSpec) -> ServiceSpec {
     profile.api = ApiSocket::default();
     profile.replaces_any_socket = false;
     (profile.api_namespaces, profile.restricts_volumes) = Default::default();
-    for (_, file) in profile.content_files_mut() {
+    for (_, file) in profile.file_references_mut() {
         file.payload = PayloadId::default();
         file.template = false;
     }

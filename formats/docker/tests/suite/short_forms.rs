@@ -73,7 +73,7 @@ proptest! {
             short::parse_huge_pages(text).err(),
             short::parse_swap(text).err(),
             short::parse_storage_size(text).err(),
-            short::parse_content_file(text).err(),
+            short::parse_file_reference(text).err(),
             short::on_change(text).err(),
             short::parse_permille(text).err(),
             short::split(text).err(),

@@ -32,7 +32,7 @@ fn submit(request: &Json, before: Option<&ServiceSpec>) -> ServiceSpec {
         task.networks.push(DEFAULT_NETWORK);
     }
     let container = &mut task.containers[0];
-    for (_, file) in container.options.content_files_mut() {
+    for (_, file) in container.options.file_references_mut() {
         file.version = file.version.max(1);
     }
     if !container.image.is_empty() && !container.image.contains('@') && container.image_digest.is_none() {

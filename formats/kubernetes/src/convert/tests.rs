@@ -73,5 +73,5 @@ fn the_result_is_a_valid_stack_without_secrets_and_omissions_are_reported() {
         ["z", "a"]
     );
     assert_eq!(web.task.containers[0].args, ["no", "$HOME"]);
-    assert_eq!(stack.contents[0].bytes.0.to_vec(), b"a $uri\n\n  b\n");
+    assert_eq!(stack.file_objects[0].bytes.0.to_vec(), b"a $uri\n\n  b\n");
 }

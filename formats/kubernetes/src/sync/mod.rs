@@ -12,7 +12,7 @@ use crate::stored;
 use crate::translate::{Context, translate};
 use crate::write::{self, Plan, SyncWrite, Write, drifted_objects, has_drifted};
 use rswarm_control::admission::{BatchStep, OwnedObjects, Rejection, Request, preview_batch};
-use rswarm_control::ids::ContentId;
+use rswarm_control::ids::FileObjectId;
 use rswarm_control::leader::sync::{Deployment, ManifestPlanner, Manifests};
 use rswarm_control::model::{
     DeclaredService, Manifest, RedactedBytes, Release, local_name, namespace_of, qualify,
@@ -93,15 +93,17 @@ impl ManifestPlanner for Planner {
         })
     }
 
-    fn contents_of(&self, state: &State, manifest: &Manifest) -> Vec<ContentId> {
+    fn file_objects_of(&self, state: &State, manifest: &Manifest) -> Vec<FileObjectId> {
         let namespace = &manifest.namespace;
         let objects: Vec<_> =
             state.manifests_in(namespace).map(|other| stored::with_values(state, other)).collect();
         let translation = translate(&Context::new(namespace, state, &objects), &mut Diagnostics::default());
-        let own =
-            translation.contents.iter().filter(|content| content.object.key() == stored::key_of(manifest));
-        own.filter_map(|content| {
-            Some(state.content_by_name(content.kind, &qualify(namespace, &content.name))?.id)
+        let own = translation
+            .file_objects
+            .iter()
+            .filter(|file_object| file_object.object.key() == stored::key_of(manifest));
+        own.filter_map(|file_object| {
+            Some(state.file_object_by_name(file_object.kind, &qualify(namespace, &file_object.name))?.id)
         })
         .collect()
     }

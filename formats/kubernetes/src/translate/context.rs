@@ -1,7 +1,9 @@
 //! The input and the intermediate results of a translation.
 
 use crate::object::{Field, Object};
-use rswarm_control::model::{AutoscalePolicy, ContentKind, CronSpec, DeclaredService, Labels, ServiceSpec};
+use rswarm_control::model::{
+    AutoscalePolicy, CronSpec, DeclaredService, FileObjectKind, Labels, ServiceSpec,
+};
 use rswarm_control::state::State;
 use std::collections::BTreeMap;
 
@@ -72,11 +74,11 @@ pub struct Workload<'a> {
 }
 
 /// A secret, config or registry credential that an object needs.
-pub struct Content<'a> {
+pub struct FileObject<'a> {
     /// The source object. Its owner also owns the resulting secret, config or credential.
     pub object: &'a Object,
     /// Whether this is a secret, a config or a registry credential.
-    pub kind: ContentKind,
+    pub kind: FileObjectKind,
     /// The name within the namespace.
     pub name: String,
     /// The labels.
@@ -85,10 +87,10 @@ pub struct Content<'a> {
     pub bytes: Vec<u8>,
 }
 
-impl Content<'_> {
+impl FileObject<'_> {
     /// Whether a translated service has a file with this data.
     pub(crate) fn is_mounted_by(&self, spec: &ServiceSpec) -> bool {
-        let mut files = spec.task.containers.iter().flat_map(|container| container.options.content_files());
+        let mut files = spec.task.containers.iter().flat_map(|container| container.options.file_references());
         files.any(|(kind, file)| kind == self.kind && file.name == self.name)
     }
 }

@@ -13,7 +13,7 @@ mod tests;
 mod workloads;
 
 pub use crate::names::{TEMPLATE_HASH_LABEL, service_name, template_hash};
-pub use context::{Content, Context, Workload};
+pub use context::{Context, FileObject, Workload};
 pub(crate) use workloads::NATIVE_FIELDS;
 
 use crate::diagnostic::Diagnostics;
@@ -29,7 +29,7 @@ pub struct Translation<'a> {
     /// The services and cron jobs.
     pub workloads: Vec<Workload<'a>>,
     /// The secrets, configs and credentials.
-    pub contents: Vec<Content<'a>>,
+    pub file_objects: Vec<FileObject<'a>>,
     /// The namespace-wide network configuration.
     pub network: network::NetworkPlan,
 }
@@ -51,9 +51,9 @@ pub fn translate<'a>(context: &Context<'a>, diagnostics: &mut Diagnostics) -> Tr
     }
     scaling::translate(context, &mut workloads, diagnostics);
     pod::check_claims(context, diagnostics);
-    let mut contents = pod::contents(context, diagnostics);
-    let network = network::translate(context, &mut workloads, &mut contents, diagnostics);
-    Translation { workloads, contents, network }
+    let mut file_objects = pod::file_objects(context, diagnostics);
+    let network = network::translate(context, &mut workloads, &mut file_objects, diagnostics);
+    Translation { workloads, file_objects, network }
 }
 
 /// Translates one workload, without what Services, routes and policies add to it.

@@ -8,14 +8,14 @@ use crate::json::Json;
 use crate::names::PLACEHOLDER_LABEL;
 use crate::operation::Effect;
 use crate::translate::network::is_placeholder;
-use crate::translate::{Content, TEMPLATE_HASH_LABEL, Workload};
+use crate::translate::{FileObject, TEMPLATE_HASH_LABEL, Workload};
 use rswarm_control::admission::{
     Authority, BatchStep, CronAction, DataPolicy, OwnedObjects, Rejection, Request, RequestOptions,
 };
 use rswarm_control::cluster_ip_holder;
 use rswarm_control::model::{
-    ContentKind, ContentSpec, ContentVersion, CronJob, Declaration, DeclaredSet, Manifest, NamedEndpoint,
-    Service, ServiceSpec, local_name, namespace_of, qualify,
+    CronJob, Declaration, DeclaredSet, FileObjectKind, FileObjectSpec, FileObjectVersion, Manifest,
+    NamedEndpoint, Service, ServiceSpec, local_name, namespace_of, qualify,
 };
 use rswarm_control::reconcile::volumes::has_work;
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,15 +35,16 @@ impl Planner<'_> {
         namespace: &str,
         previous: &[Workload<'_>],
         workloads: Vec<Workload<'_>>,
-        contents: &[Content<'_>],
+        file_objects: &[FileObject<'_>],
     ) -> Result<Vec<BatchStep>, Rejection> {
         let previous =
             Translations::from_iter(previous.iter().map(|workload| (&workload.service.spec.name, workload)));
         let mut steps = self.workload_removal_steps(namespace, &previous, &workloads);
         let is_deferring = self.defer_values(namespace, self.may_defer(namespace, &previous, &workloads));
         let has_inherited_deferral = self.has_inherited_deferral(namespace);
-        let changed_contents =
-            Vec::from_iter(contents.iter().filter(|content| self.is_content_changed(content, &workloads)));
+        let changed_file_objects = Vec::from_iter(
+            file_objects.iter().filter(|file_object| self.is_file_object_changed(file_object, &workloads)),
+        );
 
         let names = workloads.iter().map(|workload| workload.service.spec.name.clone()).collect();
         let mut sets = ApplySets::new();
@@ -55,14 +56,15 @@ impl Planner<'_> {
                 last.extend(self.finish_write_through(&workload, previous, &changed));
                 continue;
             }
-            let has_new_data =
-                changed_contents.iter().any(|content| content.is_mounted_by(&workload.service.spec));
+            let has_new_data = changed_file_objects
+                .iter()
+                .any(|file_object| file_object.is_mounted_by(&workload.service.spec));
             let outdated = self.find_outdated(&workload, previous, has_new_data);
             let scope = self.find_scope(&workload, previous, outdated, has_new_data);
             self.declare_workload(workload, outdated, scope, is_deferring, &mut sets, &mut last);
         }
-        for content in changed_contents {
-            self.declare_content(content, &mut sets)?;
+        for file_object in changed_file_objects {
+            self.declare_file_object(file_object, &mut sets)?;
         }
         // A stack gets a release even if only its manifests change.
         for (key, _) in
@@ -99,14 +101,18 @@ impl Planner<'_> {
                 if is_restricted { Authority::EditorOf(namespace.into()) } else { Authority::Caller };
             steps.push(BatchStep { authority, ..step });
         }
-        let desired = BTreeSet::from_iter(contents.iter().map(|it| (it.kind, qualify(namespace, &it.name))));
-        for content in self.state.contents().filter(|it| is_translated(it.declaration.as_ref(), namespace)) {
-            if !desired.contains(&(content.kind, content.name.clone())) {
+        let desired =
+            BTreeSet::from_iter(file_objects.iter().map(|it| (it.kind, qualify(namespace, &it.name))));
+        for file_object in
+            self.state.file_objects().filter(|it| is_translated(it.declaration.as_ref(), namespace))
+        {
+            if !desired.contains(&(file_object.kind, file_object.name.clone())) {
                 // Removal is optional, because a blocked workload may still use the secret or config. A later write
                 // then removes it.
-                let existing = self.baseline.content(content.id);
-                let reference = existing.map_or_else(|| content.name.clone(), |_| content.id.to_string());
-                let request = Request::RemoveContent { kind: content.kind, content: reference };
+                let existing = self.baseline.file_object(file_object.id);
+                let reference =
+                    existing.map_or_else(|| file_object.name.clone(), |_| file_object.id.to_string());
+                let request = Request::RemoveFileObject { kind: file_object.kind, file_object: reference };
                 last.push(BatchStep { is_optional: true, ..self.step(request) });
             }
         }
@@ -291,14 +297,14 @@ impl Planner<'_> {
     }
 
     /// Whether a secret or config is new, or has other data or labels because of this write or a deferred one.
-    fn is_content_changed(&self, content: &Content<'_>, workloads: &[Workload<'_>]) -> bool {
-        let key = content.object.key();
-        let name = qualify(&key.namespace, &content.name);
-        let Some(current) = self.state.content_by_name(content.kind, &name) else { return true };
-        let has_data = |version: &ContentVersion| {
-            self.state.payload(version.payload).is_some_and(|payload| *payload.bytes.0 == *content.bytes)
+    fn is_file_object_changed(&self, file_object: &FileObject<'_>, workloads: &[Workload<'_>]) -> bool {
+        let key = file_object.object.key();
+        let name = qualify(&key.namespace, &file_object.name);
+        let Some(current) = self.state.file_object_by_name(file_object.kind, &name) else { return true };
+        let has_data = |version: &FileObjectVersion| {
+            self.state.payload(version.payload).is_some_and(|payload| *payload.bytes.0 == *file_object.bytes)
         };
-        let is_same = current.labels == content.labels && has_data(&current.current_version().1);
+        let is_same = current.labels == file_object.labels && has_data(&current.current_version().1);
         // A submitted workload gets deferred values at once. If its canary has failed with them, only another submission repeats them.
         let has_failed_since = |since| {
             current
@@ -307,33 +313,38 @@ impl Planner<'_> {
                 .any(|version| version.rejected && version.created_at >= since && has_data(version))
         };
         let is_submitted_user = |workload: &Workload<'_>| {
-            self.submitted.contains(&workload.object.key()) && content.is_mounted_by(&workload.service.spec)
+            self.submitted.contains(&workload.object.key())
+                && file_object.is_mounted_by(&workload.service.spec)
         };
         let deferred_at = self.stored(&key).and_then(|manifest| manifest.deferred_at);
         // Always consider registry credentials for an update, because a workload change can alter which Secret
         // supplies them.
-        let is_written = content.kind == ContentKind::Credential
+        let is_written = file_object.kind == FileObjectKind::Credential
             || self.submitted.contains(&key)
             || deferred_at
                 .is_some_and(|since| !has_failed_since(since) || workloads.iter().any(is_submitted_user));
         is_written && !is_same
     }
 
-    fn declare_content(&mut self, content: &Content<'_>, sets: &mut ApplySets) -> Result<(), Rejection> {
-        let key = content.object.key();
-        let kind = content.kind;
-        let name = qualify(&key.namespace, &content.name);
+    fn declare_file_object(
+        &mut self,
+        file_object: &FileObject<'_>,
+        sets: &mut ApplySets,
+    ) -> Result<(), Rejection> {
+        let key = file_object.object.key();
+        let kind = file_object.kind;
+        let name = qualify(&key.namespace, &file_object.name);
         let owner = self.manifests[&key].owner.clone();
         // The end of a deferral writes only the values that are marked, so no other may be held back.
-        let is_deferred =
-            self.manifests[&key].deferred_at.is_some() && self.state.content_by_name(kind, &name).is_some();
+        let is_deferred = self.manifests[&key].deferred_at.is_some()
+            && self.state.file_object_by_name(kind, &name).is_some();
         let mut declared = sets.values().flat_map(|set| &set.services);
-        if is_deferred && !declared.any(|service| content.is_mounted_by(&service.spec)) {
+        if is_deferred && !declared.any(|service| file_object.is_mounted_by(&service.spec)) {
             return Ok(());
         }
-        let labels = content.labels.clone();
-        let payload = self.payload(&content.bytes)?;
-        sets.entry((owner, false)).or_default().contents.push(ContentSpec {
+        let labels = file_object.labels.clone();
+        let payload = self.payload(&file_object.bytes)?;
+        sets.entry((owner, false)).or_default().file_objects.push(FileObjectSpec {
             kind,
             name,
             labels,

@@ -64,7 +64,12 @@ impl Planner<'_> {
             self.connect(&prepared, &translation.network, &mut previous);
             let requests = self.connect(&prepared, &translation.network, &mut translation.workloads);
             self.prepare(&mut prepared, requests.into_iter().map(BatchStep::from).collect())?;
-            deployments.extend(self.deploy(name, &previous, translation.workloads, &translation.contents)?);
+            deployments.extend(self.deploy(
+                name,
+                &previous,
+                translation.workloads,
+                &translation.file_objects,
+            )?);
         }
         let steps = self.manifest_steps();
         self.plan.steps.extend(steps.into_iter().chain(deployments));

@@ -5,7 +5,7 @@ use crate::parser::expand_alias;
 use crate::{Context, pb};
 use anyhow::Result;
 use clap::{Arg, Command};
-use rswarm_control::model::ContentKind;
+use rswarm_control::model::FileObjectKind;
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::io::Write as _;
@@ -166,10 +166,10 @@ async fn collect_names(cx: &Context, kinds: &str, names: &mut BTreeSet<String>) 
     if kinds.contains("NETWORK") {
         names.extend(client.networks(&[]).await?.into_iter().map(|network| network.name));
     }
-    for (word, kind) in [("SECRET", ContentKind::Secret), ("CONFIG", ContentKind::Config)] {
+    for (word, kind) in [("SECRET", FileObjectKind::Secret), ("CONFIG", FileObjectKind::Config)] {
         if kinds.contains(word) {
-            let contents = crate::content::list(&mut client, kind, &[], false).await?;
-            names.extend(contents.into_iter().map(|(content, _)| content.name));
+            let file_objects = crate::file_object::list(&mut client, kind, &[], false).await?;
+            names.extend(file_objects.into_iter().map(|(file_object, _)| file_object.name));
         }
     }
     // Query the remaining kinds last, because an older daemon rejects these requests.

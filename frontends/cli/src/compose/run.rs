@@ -260,7 +260,7 @@ async fn deploy_prerequisites(cx: &mut Context, client: &mut Client, set: pb::De
     let networks = client.networks(&[]).await?;
     let has_networks =
         set.networks.iter().all(|wanted| networks.iter().any(|network| network.name == wanted.name));
-    if has_networks && set.services.is_empty() && set.contents.is_empty() && !set.prune {
+    if has_networks && set.services.is_empty() && set.file_objects.is_empty() && !set.prune {
         return Ok(());
     }
     let response = client.control.apply_set(set).await.into_message()?;

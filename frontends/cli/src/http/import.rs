@@ -60,14 +60,14 @@ impl Import {
                 continue;
             };
             let is_expired = is_expired(&pem);
-            let request = pb::CreateContentRequest {
-                kind: pb::ContentKind::Secret.into(),
+            let request = pb::CreateFileObjectRequest {
+                kind: pb::FileObjectKind::Secret.into(),
                 name: secret_name(&host),
                 labels: labels(&host),
                 template: false,
                 payload: client.add_payload(pem.into()).await?,
             };
-            match client.control.create_content(request).await {
+            match client.control.create_file_object(request).await {
                 Ok(_) if is_expired => {
                     writeln!(
                         cx.out,

@@ -73,7 +73,7 @@ impl Frontend for TerminalFrontend<'_> {
     ) -> LocalBoxFuture<'a, Result<()>> {
         Box::pin(async move {
             self.print_outcomes(&response)?;
-            if let Some(plan) = response.rehearsal {
+            if let Some(plan) = response.dry_run {
                 self.dry.print_and_save_plan(self.cx, client, plan).await?;
             }
 

@@ -122,7 +122,7 @@ impl Update {
 /// because the drain can proceed without a preview.
 async fn drain_preview(client: &mut Client, request: &pb::UpdateNodeRequest) -> (String, Vec<String>) {
     let request = pb::PlannedRequest { what: Some(What::UpdateNode(request.clone())) };
-    match tokio::time::timeout(DRY_RUN_TIMEOUT, client.diagnostics.rehearse(request)).await {
+    match tokio::time::timeout(DRY_RUN_TIMEOUT, client.diagnostics.dry_run(request)).await {
         Ok(Ok(plan)) => {
             (dry_run::format_task_changes(plan.get_ref()).unwrap_or_default(), plan.into_inner().warnings)
         }

@@ -45,8 +45,8 @@ pub async fn wait_for_plan(
             print_results_and_wait(cx, client, other, options).await?;
         }
         print_results_and_wait(cx, client, set, options).await
-    } else if let Some(content) = response.content {
-        wait_for_updates(cx, client, &content.services, options).await
+    } else if let Some(file_object) = response.file_object {
+        wait_for_updates(cx, client, &file_object.services, options).await
     } else {
         Ok(())
     }

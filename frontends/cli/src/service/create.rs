@@ -1,9 +1,9 @@
 //! `rswarm service create --name web --replicas 3 -p 8080:80 rswarm/demo`
 
-use super::content_flags::ContentOptions;
 use super::dry_run::DryRun;
 use super::endpoint_flags::{NetworkArg, PublishedPorts};
 use super::env_file;
+use super::file_object_flags::FileObjectOptions;
 use super::flags::{CommonOptions, EnvVarArg, ModeArg, main_container, set_env};
 use super::health::HealthOptions;
 use super::placement::PlacementOptions;
@@ -70,7 +70,7 @@ pub struct SpecOptions {
     #[command(flatten)]
     lists: super::profile::ListOptions,
     #[command(flatten)]
-    contents: ContentOptions,
+    file_objects: FileObjectOptions,
     /// Publish a port on every node
     #[arg(short, long = "publish", value_name = "[PUBLISHED:]TARGET[/PROTOCOL]")]
     publish: Vec<PublishedPorts>,
@@ -195,7 +195,7 @@ impl SpecOptions {
         }
         self.health_options.apply(container)?;
         self.lists.apply(&mut container.options);
-        self.contents.apply(&mut container.options);
+        self.file_objects.apply(&mut container.options);
         container.mounts.retain(|mount| self.mounts.iter().all(|new| new.target() != mount.target()));
         container.mounts.extend(self.mounts);
         self.pod_options.apply(container)?;

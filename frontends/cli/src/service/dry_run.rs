@@ -55,7 +55,7 @@ impl DryRun {
     /// Prints the effects that a request would have.
     pub async fn print_plan(&self, cx: &mut Context, client: &mut Client, operation: What) -> Result<()> {
         let request = pb::PlannedRequest { what: Some(operation) };
-        let plan = client.diagnostics.rehearse(request).await.into_message()?;
+        let plan = client.diagnostics.dry_run(request).await.into_message()?;
         self.print_and_save_plan(cx, client, plan).await
     }
 

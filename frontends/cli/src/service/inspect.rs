@@ -174,7 +174,7 @@ pub fn write_task(out: &mut String, service: &Service, names: &BTreeMap<String, 
         }
         super::profile::write_pretty(out, container)?;
         super::health::write_pretty(out, container)?;
-        super::content_flags::write_pretty(out, container)?;
+        super::file_object_flags::write_pretty(out, container)?;
     }
     write_resources(out, "Reservations", &task.resources.reservations)?;
     for (kind, count) in &task.resources.generic {

@@ -2,12 +2,12 @@
 
 pub mod apply_plan;
 pub mod autoscale;
-pub mod content_flags;
 pub mod create;
 pub mod dependencies;
 pub mod dry_run;
 pub mod endpoint_flags;
 pub mod env_file;
+pub mod file_object_flags;
 pub mod flags;
 pub mod health;
 pub mod hostnames;

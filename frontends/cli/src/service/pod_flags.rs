@@ -1,7 +1,7 @@
 //! Options of `service create` and `service update` for scratch volumes, hooks, startup probes and task fields.
 
 use crate::Failure;
-use rswarm_control::model::{ContainerSpec, ContentFile, FieldFile, LifecycleHook, Probe, Readiness};
+use rswarm_control::model::{ContainerSpec, FieldFile, FileReference, LifecycleHook, Probe, Readiness};
 use rswarm_control::model::{RuntimeOptions, ScratchMount, TaskField};
 use rswarm_formats::short::{parse_duration, parse_hook, parse_probe, parse_scratch};
 use std::fmt::Write as _;
@@ -73,7 +73,7 @@ impl PodOptions {
             target,
             text: String::new(),
             field: Some(field),
-            mode: ContentFile::DEFAULT_MODE,
+            mode: FileReference::DEFAULT_MODE,
         };
         replace(
             &mut options.field_files,

@@ -1,8 +1,8 @@
 //! `rswarm service update --image rswarm/demo:2 web`
 
-use super::content_flags::ContentChanges;
 use super::dry_run::DryRun;
 use super::endpoint_flags::{NetworkArg, PublishedPorts, TargetPort, replaces_port};
+use super::file_object_flags::FileObjectChanges;
 use super::flags::{
     CommonOptions, EnvVarArg, ShellWords, main_container, parse_shell_words, set_env, update_list,
 };
@@ -88,7 +88,7 @@ pub struct SpecChanges {
     #[command(flatten)]
     lists: super::profile::ListChanges,
     #[command(flatten)]
-    contents: ContentChanges,
+    file_objects: FileObjectChanges,
     /// Add or update a published port
     #[arg(long, value_name = "[PUBLISHED:]TARGET[/PROTOCOL]")]
     publish_add: Vec<PublishedPorts>,
@@ -249,7 +249,7 @@ impl SpecChanges {
             self.lists.removal_warnings(&container.options),
             self.dependencies.removal_warnings(spec),
             self.http.removal_warnings(spec),
-            self.contents.removal_warnings(&container.options),
+            self.file_objects.removal_warnings(&container.options),
         ]
         .concat()
     }
@@ -329,7 +329,7 @@ impl SpecChanges {
         self.health_options.apply(container)?;
         self.pod_options.apply(container)?;
         self.lists.apply(&mut container.options);
-        self.contents.apply(&mut container.options);
+        self.file_objects.apply(&mut container.options);
         self.common.apply(spec)?;
         Ok(())
     }

@@ -161,7 +161,7 @@ impl<'o> EditSource<'o> {
     ) -> Result<Uploads> {
         let edits =
             Edits::upload(&mut TerminalFrontend::new(cx, Progress::Auto), source, project, specs).await?;
-        let deployed = edits.deploy_contents(client).await?;
+        let deployed = edits.deploy_file_objects(client).await?;
         let changed =
             deployed.objects.iter().filter(|object| object.done() != pb::apply_set_response::Done::Unchanged);
         self.wait.print_notes(cx, &changed.map(format_result).collect::<Vec<_>>())?;
@@ -189,5 +189,5 @@ fn compose_project(service: &Service) -> Option<&str> {
 fn may_mount_local_files(spec: &ServiceSpec) -> bool {
     spec.task.mounts().any(|mount| mount.upload().is_some())
         || spec.task.volumes().any(Upload::is_volume)
-        || spec.task.content_files().next().is_some()
+        || spec.task.file_references().next().is_some()
 }

@@ -7,4 +7,4 @@ pub mod node;
 #[cfg(test)]
 pub mod samples;
 
-pub use rswarm_formats::docker::{content, network, service};
+pub use rswarm_formats::docker::{file_object, network, service};

@@ -1,7 +1,7 @@
 //! Sample objects for tests of the output.
 
 use rswarm_control::model::*;
-use rswarm_control::{ContentId, NetworkId, NodeId, PayloadId, RaftId, TaskId, Timestamp};
+use rswarm_control::{FileObjectId, NetworkId, NodeId, PayloadId, RaftId, TaskId, Timestamp};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
@@ -133,16 +133,16 @@ pub fn sample_service(name: &str) -> Service {
 }
 
 /// A sample secret or config with two versions.
-pub fn sample_content(kind: ContentKind, name: &str) -> Content {
-    let version = |payload, size| ContentVersion {
+pub fn sample_file_object(kind: FileObjectKind, name: &str) -> FileObject {
+    let version = |payload, size| FileObjectVersion {
         payload: PayloadId(payload),
         size,
         created_at: CREATED_AT,
         rejected: false,
         rotated: false,
     };
-    Content {
-        id: ContentId(5),
+    FileObject {
+        id: FileObjectId(5),
         meta: sample_meta(5),
         kind,
         name: name.into(),

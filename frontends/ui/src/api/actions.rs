@@ -52,8 +52,8 @@ actions! {
     SuspendCron "cron.suspend" "Suspend" "cron suspend" RunCronJob,
     ResumeCron "cron.resume" "Resume" "cron resume" RunCronJob,
     Renew "certificate.renew" "Renew" "http renew" ManageCertificates,
-    RotateSecret "secret.rotate" "Rotate" "secret update" WriteContent,
-    UpdateConfig "config.update" "Edit" "config update" WriteContent,
+    RotateSecret "secret.rotate" "Rotate" "secret update" WriteFileObject,
+    UpdateConfig "config.update" "Edit" "config update" WriteFileObject,
     TestAlert "alert.test" "Send a test" "alert test" ManageAlerts,
 }
 

@@ -5,7 +5,7 @@ use super::document::{Cell, Detail, code, link_by_name, text};
 use super::kinds::Kind;
 use rswarm_cli::for_ui::format_mount;
 use rswarm_cli::output::units::{format_cpus, format_duration, format_memory};
-use rswarm_control::model::{ContentKind, Service, TaskSpec};
+use rswarm_control::model::{FileObjectKind, Service, TaskSpec};
 use rswarm_formats::named::Named as _;
 use rswarm_proto::v1 as pb;
 use serde_json::json;
@@ -59,8 +59,8 @@ impl Detail {
                 &format!("Environment{suffix}"),
                 container.env.iter().map(|it| (it.name.as_str(), value_cell(&it.value))),
             );
-            let files = container.options.content_files().map(|(kind, file)| match kind {
-                ContentKind::Secret => ("Secret", link_by_name(Kind::Secret, &file.name)),
+            let files = container.options.file_references().map(|(kind, file)| match kind {
+                FileObjectKind::Secret => ("Secret", link_by_name(Kind::Secret, &file.name)),
                 _ => ("Config", link_by_name(Kind::Config, &file.name)),
             });
             let mounts = container.mounts.iter().map(|it| ("Mount", code(format_mount(it))));

@@ -13,7 +13,7 @@ use axum::extract::{Query, State};
 use axum::response::Response;
 use rswarm_cli::embedded::Job;
 use rswarm_cli::view_model::{DisplayStatus, Problem, Snapshot};
-use rswarm_control::model::{Content, CronRunState};
+use rswarm_control::model::{CronRunState, FileObject};
 use rswarm_control::rules::access::Caller;
 use rswarm_formats::terminal::escape;
 use rswarm_proto::v1 as pb;
@@ -177,8 +177,12 @@ impl ScreenBuilder<'_> {
 
     async fn config(self, detail: &mut Detail) -> Result<()> {
         let names = [detail.id.clone()];
-        let found =
-            self.api.reader().fetch_contents::<Content>(pb::ContentKind::Config, &names, true).await?.pop();
+        let found = self
+            .api
+            .reader()
+            .fetch_file_objects::<FileObject>(pb::FileObjectKind::Config, &names, true)
+            .await?
+            .pop();
         let (config, bytes) = found.ok_or_else(|| HttpError::not_found(&detail.id))?;
         let bytes = bytes.unwrap_or_default();
         let Ok(data) = str::from_utf8(&bytes) else {

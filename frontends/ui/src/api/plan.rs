@@ -20,7 +20,7 @@ use rswarm_cli::output::diff::diff_config;
 use rswarm_cli::output::natural_cmp;
 use rswarm_cli::view_model::Task;
 use rswarm_client::Client;
-use rswarm_control::model::{Content, namespace_of};
+use rswarm_control::model::{FileObject, namespace_of};
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::dry_run_result::Action as Change;
 use rswarm_proto::v1::planned_request::What;
@@ -207,13 +207,15 @@ impl Plan {
 
     async fn update_data(&mut self, client: &mut Client, request: &Request) -> Result<What> {
         let kind = if request.action == Action::RotateSecret {
-            pb::ContentKind::Secret
+            pb::FileObjectKind::Secret
         } else {
-            pb::ContentKind::Config
+            pb::FileObjectKind::Config
         };
-        let is_config = kind == pb::ContentKind::Config;
-        let found =
-            client.fetch_contents::<Content>(kind, std::slice::from_ref(&request.id), is_config).await?.pop();
+        let is_config = kind == pb::FileObjectKind::Config;
+        let found = client
+            .fetch_file_objects::<FileObject>(kind, std::slice::from_ref(&request.id), is_config)
+            .await?
+            .pop();
         let (before, old_data) = found.ok_or_else(|| HttpError::not_found(&request.id))?;
         if request.values.contains_key("version")
             && request.number::<u64>("version")? != before.current_version().0
@@ -238,11 +240,11 @@ impl Plan {
         }
         let payload = client.add_payload(data.into()).await?;
         let kind = kind.into();
-        let content = before.id.to_string();
+        let file_object = before.id.to_string();
         let author = change_author();
-        Ok(What::UpdateContent(pb::UpdateContentRequest {
+        Ok(What::UpdateFileObject(pb::UpdateFileObjectRequest {
             kind,
-            content,
+            file_object,
             payload,
             author,
             ..Default::default()
@@ -276,7 +278,7 @@ impl Plan {
         operation: What,
     ) -> Result<pb::DryRunResult> {
         let result =
-            client.diagnostics.rehearse(pb::PlannedRequest { what: Some(operation) }).await?.into_inner();
+            client.diagnostics.dry_run(pb::PlannedRequest { what: Some(operation) }).await?.into_inner();
         self.add_diff(plan_diff(&result));
         self.add_text(&format_task_changes(&result)?);
         self.add_text(&volume_move_lines(client, &result).await.join("\n"));

@@ -11,7 +11,7 @@ use axum::response::Response;
 use rswarm_cli::output::diff::diff_config;
 use rswarm_control::admission::limit_created_paths;
 use rswarm_control::model::{
-    Content, ContentKind, DEFAULT_NAMESPACE, DeclaredSet, QualifiedName, local_name,
+    DEFAULT_NAMESPACE, DeclaredSet, FileObject, FileObjectKind, QualifiedName, local_name,
 };
 use rswarm_deploy::stack::project::validate_name;
 use rswarm_deploy::stack::{self, ResolveImage, StoredSource};
@@ -111,7 +111,7 @@ pub(super) async fn plan(api: &Api, request: &Request, plan: &mut Plan) -> Resul
         let warnings = stack::pull::apply_policies(client, name, &mut declared).await?;
         plan.warnings.extend(warnings.iter().map(ToString::to_string));
     }
-    let configs = declared.contents.iter().filter(|it| it.kind == ContentKind::Config);
+    let configs = declared.file_objects.iter().filter(|it| it.kind == FileObjectKind::Config);
     let configs = Vec::from_iter(configs.map(|it| (it.name.clone(), it.bytes.0.to_vec())));
     let set = stack::request(client, name, "rswarm ui".into(), declared, mode, ResolveImage::Always).await?;
     let set = pb::DeclaredSet {
@@ -130,7 +130,8 @@ pub(super) async fn plan(api: &Api, request: &Request, plan: &mut Plan) -> Resul
         });
         if gets_new_version {
             let names = std::slice::from_ref(&name);
-            let found = client.fetch_contents::<Content>(pb::ContentKind::Config, names, true).await?.pop();
+            let found =
+                client.fetch_file_objects::<FileObject>(pb::FileObjectKind::Config, names, true).await?.pop();
             if let Some((_, Some(old_data))) = found {
                 plan.add_diff(diff_config(&name, &old_data, &data));
             }

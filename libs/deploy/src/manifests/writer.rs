@@ -64,7 +64,7 @@ impl<'a> ManifestWriter<'a> {
                 self.frontend.warn(Warning::Cluster(warning))?;
             }
         }
-        if let Some(plan) = &mut response.rehearsal {
+        if let Some(plan) = &mut response.dry_run {
             plan.warnings.retain(|warning| !self.seen_warnings.contains(warning));
         }
         Ok(response)

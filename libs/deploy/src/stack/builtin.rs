@@ -74,7 +74,7 @@ impl BuiltinStack {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rswarm_control::model::ContentKind;
+    use rswarm_control::model::FileObjectKind;
     use rswarm_formats::compose::{Options, read};
     use rswarm_formats::files::{Files, Outcome, ReadResult};
 
@@ -92,8 +92,8 @@ mod tests {
         assert!(warnings.is_empty(), "{warnings:?}");
         let services: Vec<&str> = declared.services.keys().map(String::as_str).collect();
         assert_eq!(services, ["watch_alertmanager", "watch_exporter", "watch_grafana", "watch_prometheus"]);
-        let contents = declared.contents.iter().filter(|content| content.kind == ContentKind::Config);
-        assert_eq!(contents.count(), MONITORING_FILES.len() - 1, "each file but the first is a config");
+        let configs = declared.file_objects.iter().filter(|object| object.kind == FileObjectKind::Config);
+        assert_eq!(configs.count(), MONITORING_FILES.len() - 1, "each file but the first is a config");
         // Prometheus configurations find the exporter by these names.
         let names = &declared.services["watch_exporter"].networks[0].aliases;
         assert!(

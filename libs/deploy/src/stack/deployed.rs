@@ -4,7 +4,7 @@
 use super::former_projects::former_project;
 use crate::{Client, Failure, IntoMessage, Warning, pb};
 use anyhow::Result;
-use rswarm_control::model::{Content, ContentFile, ContentKind, Mount, ServiceSpec, Upload};
+use rswarm_control::model::{FileObject, FileObjectKind, FileReference, Mount, ServiceSpec, Upload};
 use rswarm_control::rules::uploads;
 use rswarm_formats::files::{Declared, ExistingObjects, MOUNTED_FILE_LABEL, MountedPath};
 use rswarm_system::paths::PathSample;
@@ -41,12 +41,13 @@ impl DeployedState {
         prunes: bool,
     ) -> Result<Self> {
         let mut deployed = Self { stack_name: stack.to_owned(), prunes_services: prunes, ..Self::default() };
-        for kind in [ContentKind::Config, ContentKind::Secret] {
-            let contents = client.fetch_contents::<Content>(kind.into(), &[], false).await?.into_iter();
+        for kind in [FileObjectKind::Config, FileObjectKind::Secret] {
+            let file_objects =
+                client.fetch_file_objects::<FileObject>(kind.into(), &[], false).await?.into_iter();
             deployed
                 .existing_objects
-                .contents
-                .extend(contents.map(|(it, _)| (it.name, it.labels.contains_key(MOUNTED_FILE_LABEL))));
+                .file_objects
+                .extend(file_objects.map(|(it, _)| (it.name, it.labels.contains_key(MOUNTED_FILE_LABEL))));
         }
         let volumes = match client.control.list_cluster_volumes(pb::ListClusterVolumesRequest {}).await {
             // Some managers are not upgraded yet, so continue without support for uploads.
@@ -88,7 +89,7 @@ impl DeployedState {
     }
 
     /// The configs and secrets that the stack's containers mount.
-    pub(super) fn content_files(&self) -> Vec<&ContentFile> {
+    pub(super) fn file_references(&self) -> Vec<&FileReference> {
         let containers = self.services.iter().flat_map(|service| &service.task.containers);
         containers.flat_map(|it| it.options.configs.iter().chain(&it.options.secrets)).collect()
     }

@@ -7,7 +7,7 @@ use anyhow::Result;
 use rswarm_client::lists;
 use rswarm_control::model::{Condition, RestartCondition, ServiceSpec};
 use rswarm_control::rules::uploads::spec_uploads;
-use rswarm_formats::draft::{ContentDraft, ServiceDraft};
+use rswarm_formats::draft::{FileObjectDraft, ServiceDraft};
 use rswarm_formats::files::Declared;
 use rswarm_formats::files::set::PullPolicy;
 use std::collections::{BTreeMap, BTreeSet};
@@ -48,7 +48,7 @@ pub(super) struct Adjustments {
     /// The services whose tasks are replaced.
     pub(super) recreates: BTreeSet<String>,
     /// The secrets and configs that are left out, because a change would restart a service that has to stay as it is.
-    pub(super) withheld: Vec<ContentDraft>,
+    pub(super) withheld: Vec<FileObjectDraft>,
 }
 
 impl Overrides {
@@ -126,7 +126,7 @@ impl Overrides {
             }
             if self.scope != Scope::All {
                 self.narrow(declared, &existing, &running)?;
-                adjustments.withheld = self.withhold_contents(client, declared, &existing).await?;
+                adjustments.withheld = self.withhold_file_objects(client, declared, &existing).await?;
             }
         }
 
@@ -180,12 +180,12 @@ impl Overrides {
         Ok(())
     }
 
-    async fn withhold_contents(
+    async fn withhold_file_objects(
         &self,
         client: &mut Client,
         declared: &mut Declared,
         existing: &Existing,
-    ) -> Result<Vec<ContentDraft>> {
+    ) -> Result<Vec<FileObjectDraft>> {
         let services = lists::services(client).await?;
         let must_stay = |spec: &&ServiceSpec| match &self.scope {
             Scope::DependenciesOf(target) => {
@@ -195,11 +195,11 @@ impl Overrides {
         };
         let specs = services.iter().map(|service| &service.spec).chain(existing.specs()).filter(must_stay);
         let containers = specs.flat_map(|spec| &spec.task.containers);
-        let files = containers.flat_map(|container| container.options.content_files());
+        let files = containers.flat_map(|container| container.options.file_references());
         let used: Vec<_> = files.map(|(kind, file)| (kind, &file.name)).collect();
         Ok(declared
-            .contents
-            .extract_if(.., |content| used.contains(&(content.kind, &content.name)))
+            .file_objects
+            .extract_if(.., |file_object| used.contains(&(file_object.kind, &file_object.name)))
             .collect())
     }
 }

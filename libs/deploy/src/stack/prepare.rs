@@ -89,7 +89,7 @@ pub async fn prepare(
     let mut deployed =
         find_deployed(frontend, &mut source, name, &first, &mode).await.with_context(error_context)?;
     if is_sync {
-        source.inherit_file_metadata(name, &deployed.content_files());
+        source.inherit_file_metadata(name, &deployed.file_references());
     }
     let mut declared = source.load_declared(frontend, name)?;
     if let Some(unknown) = mode.selected_services.iter().find(|name| !declared.services.contains_key(*name)) {

@@ -8,7 +8,7 @@ use super::{Frontend, ResolveImage, request};
 use crate::{Client, IntoMessage, Warning, pb};
 use anyhow::{Context as _, Result};
 use rswarm_control::model::{Mount, ServiceSpec, TaskSpec, Upload};
-use rswarm_formats::draft::ContentDraft;
+use rswarm_formats::draft::FileObjectDraft;
 use rswarm_formats::files::Declared;
 use rswarm_formats::files::set::DeployMode;
 use std::collections::{BTreeMap, BTreeSet};
@@ -45,7 +45,7 @@ pub struct Edits {
     /// The directories and writable files, which the managers already have.
     pub uploads: Uploads,
     /// The files that are stored as configs and secrets, changed or not.
-    contents: Vec<ContentDraft>,
+    file_objects: Vec<FileObjectDraft>,
     stack: String,
     origin: String,
 }
@@ -64,7 +64,7 @@ impl Edits {
         let declared = source.read(stack)?;
 
         let mut paths = BTreeMap::new();
-        let mut contents = Vec::new();
+        let mut file_objects = Vec::new();
         for spec in specs {
             let current = declared.services.get(&spec.name).map(|service| &service.spec.task);
             for mount in spec.task.mounts() {
@@ -78,12 +78,12 @@ impl Edits {
                     None => {}
                 }
             }
-            for file in spec.task.content_files() {
+            for file in spec.task.file_references() {
                 let is_mounted =
-                    current.is_some_and(|task| task.content_files().any(|other| other.name == file.name));
+                    current.is_some_and(|task| task.file_references().any(|other| other.name == file.name));
                 if is_mounted {
-                    contents.push(&file.name);
-                } else if deployed.existing_objects.contents.get(&file.name) == Some(&true) {
+                    file_objects.push(&file.name);
+                } else if deployed.existing_objects.file_objects.get(&file.name) == Some(&true) {
                     frontend.warn(not_refreshed(spec, &file.target))?;
                 }
             }
@@ -104,20 +104,20 @@ impl Edits {
             uploads.0.insert(key, upload);
         }
 
-        let is_edit = |content: &&ContentDraft| {
-            contents.contains(&&content.name) && source.is_file_content(&content.bytes.0)
+        let is_edit = |file_object: &&FileObjectDraft| {
+            file_objects.contains(&&file_object.name) && source.is_file_content(&file_object.bytes.0)
         };
-        let contents = declared.contents.iter().filter(is_edit).cloned().collect();
-        Ok(Self { uploads, contents, stack: stack.to_owned(), origin: source.format_file_names() })
+        let file_objects = declared.file_objects.iter().filter(is_edit).cloned().collect();
+        Ok(Self { uploads, file_objects, stack: stack.to_owned(), origin: source.format_file_names() })
     }
 
     /// Deploys the configs and secrets. Unlike `config update`, this leaves their files in charge of them. Only an
     /// edit creates a release.
-    pub async fn deploy_contents(&self, client: &mut Client) -> Result<pb::ApplySetResponse> {
-        if self.contents.is_empty() {
+    pub async fn deploy_file_objects(&self, client: &mut Client) -> Result<pb::ApplySetResponse> {
+        if self.file_objects.is_empty() {
             return Ok(Default::default());
         }
-        let declared = Declared { contents: self.contents.clone(), ..Declared::default() };
+        let declared = Declared { file_objects: self.file_objects.clone(), ..Declared::default() };
         let set = request(
             client,
             &self.stack,

@@ -3,9 +3,9 @@
 use crate::{Client, Failure, IntoMessage, pb};
 use anyhow::{Context as _, Result};
 use pb::list_cluster_volumes_response::Listed;
-use rswarm_control::admission::ContentSpec;
-use rswarm_control::model::{Content, ContentKind, HOST_NETWORK};
-use rswarm_formats::draft::ContentDraft;
+use rswarm_control::admission::FileObjectSpec;
+use rswarm_control::model::{FileObject, FileObjectKind, HOST_NETWORK};
+use rswarm_formats::draft::FileObjectDraft;
 use rswarm_formats::files::Declared;
 use rswarm_formats::files::repository::ErrorKind;
 use rswarm_formats::files::set::{DeployMode, to_declared_set};
@@ -34,12 +34,13 @@ pub async fn request(
     resolve_image: ResolveImage,
 ) -> Result<pb::DeclaredSet> {
     check_external(client, &declared.external).await?;
-    let mut contents = Vec::new();
-    for ContentDraft { kind, name, labels, template, bytes } in std::mem::take(&mut declared.contents) {
+    let mut file_objects = Vec::new();
+    for FileObjectDraft { kind, name, labels, template, bytes } in std::mem::take(&mut declared.file_objects)
+    {
         let payload = client.add_payload(bytes.0.to_vec().into()).await;
         let payload = payload.with_context(|| format!("cannot send {kind} {name}"))?;
-        let spec = ContentSpec { kind, name, labels, template, ..ContentSpec::default() };
-        contents.push(pb::CreateContentRequest { payload, ..(&spec).into() });
+        let spec = FileObjectSpec { kind, name, labels, template, ..FileObjectSpec::default() };
+        file_objects.push(pb::CreateFileObjectRequest { payload, ..(&spec).into() });
     }
     let set = to_declared_set(owner, origin, declared, mode);
     let resolve_image = match resolve_image {
@@ -48,7 +49,7 @@ pub async fn request(
         ResolveImage::Never => pb::declared_set::ResolveImage::Never,
     };
     Ok(pb::DeclaredSet {
-        contents,
+        file_objects,
         author: crate::change_author(),
         resolve_image: resolve_image.into(),
         supports_schedules: true,
@@ -68,8 +69,8 @@ pub(super) async fn check_external(
             "network" => {
                 client.networks(&[]).await?.into_iter().map(|network| (network.name, network.id)).collect()
             }
-            "secret" => list_names_and_ids(client, ContentKind::Secret).await?,
-            "config" => list_names_and_ids(client, ContentKind::Config).await?,
+            "secret" => list_names_and_ids(client, FileObjectKind::Secret).await?,
+            "config" => list_names_and_ids(client, FileObjectKind::Config).await?,
             "volume" => (list_existing_volumes(client, external).await?, Vec::new()),
             _ => continue,
         };
@@ -108,12 +109,12 @@ async fn list_existing_volumes(
         .collect())
 }
 
-async fn list_names_and_ids(client: &mut Client, kind: ContentKind) -> Result<(Vec<String>, Vec<String>)> {
+async fn list_names_and_ids(client: &mut Client, kind: FileObjectKind) -> Result<(Vec<String>, Vec<String>)> {
     Ok(client
-        .fetch_contents::<Content>(kind.into(), &[], false)
+        .fetch_file_objects::<FileObject>(kind.into(), &[], false)
         .await?
         .into_iter()
-        .map(|(content, _)| (content.name, content.id.to_string()))
+        .map(|(file_object, _)| (file_object.name, file_object.id.to_string()))
         .collect())
 }
 

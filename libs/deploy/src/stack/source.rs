@@ -6,7 +6,7 @@ use super::builtin::BuiltinStack;
 use super::project::{self, Variables};
 use crate::{Failure, Reporter, Warning};
 use anyhow::{Context as _, Result};
-use rswarm_control::model::ContentFile;
+use rswarm_control::model::FileReference;
 use rswarm_formats::compose::{self, LoadResult, Project, load};
 use rswarm_formats::files::{Declared, Diagnostic, ExistingObjects, Files, LocalPath, Outcome, ReadResult};
 use rswarm_system::manifest::is_placeholder;
@@ -254,9 +254,9 @@ impl ProjectSource {
 
     /// Copies the owner and permissions of each mounted file from its `deployed` version, because Git stores only the
     /// executable bit.
-    pub(super) fn inherit_file_metadata(&mut self, stack: &str, deployed: &[&ContentFile]) {
+    pub(super) fn inherit_file_metadata(&mut self, stack: &str, deployed: &[&FileReference]) {
         for (path, local) in &mut self.files.local_paths {
-            let name = compose::content_name(&format!("{stack}_"), path);
+            let name = compose::file_object_name(&format!("{stack}_"), path);
             if let LocalPath::File { mode, uid, gid } = local
                 && let Some(previous) = deployed.iter().find(|file| file.name == name)
             {

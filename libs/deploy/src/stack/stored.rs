@@ -1,7 +1,7 @@
 //! The inputs of a deployment, which are stored with its release so that the web UI can edit them. They contain only
 //! what affects the deployed objects, and never the data of a secret.
 
-use rswarm_control::model::{ContentKind, DeclaredSet};
+use rswarm_control::model::{DeclaredSet, FileObjectKind};
 use rswarm_formats::compose::{self, Options};
 use rswarm_formats::files::{Declared, Files, ReadResult};
 use serde::{Deserialize, Serialize};
@@ -82,7 +82,7 @@ impl StoredSource {
     /// come from a variable.
     pub fn encode(mut self, declared: &Declared) -> Option<Vec<u8>> {
         self.secret_variables.clear();
-        for secret in declared.contents.iter().filter(|it| it.kind == ContentKind::Secret) {
+        for secret in declared.file_objects.iter().filter(|it| it.kind == FileObjectKind::Secret) {
             let is_secret = |text: &String| *text.as_bytes() == *secret.bytes.0;
             if self.files.values().any(is_secret) || !self.variables.values().any(is_secret) {
                 return None;

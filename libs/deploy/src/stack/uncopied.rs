@@ -6,7 +6,7 @@ use super::scan::find_edit;
 use super::source::ProjectSource;
 use crate::{Client, IntoMessage as _, Warning, pb};
 use anyhow::Result;
-use rswarm_control::model::{Content, ContentKind, Mount, Service};
+use rswarm_control::model::{FileObject, FileObjectKind, Mount, Service};
 use rswarm_formats::files::Declared;
 use rswarm_system::manifest::Manifest;
 
@@ -74,14 +74,15 @@ async fn edited_configs(
     let mut targets = Vec::new();
     for file in service.spec.task.containers.iter().flat_map(|container| &container.options.configs) {
         let draft = declared
-            .contents
+            .file_objects
             .iter()
-            .find(|draft| draft.kind == ContentKind::Config && draft.name == file.name)
+            .find(|draft| draft.kind == FileObjectKind::Config && draft.name == file.name)
             .filter(|draft| source.is_file_content(&draft.bytes.0));
         let Some(draft) = draft else { continue };
 
         let names = std::slice::from_ref(&file.name);
-        let stored = client.fetch_contents::<Content>(ContentKind::Config.into(), names, true).await?;
+        let stored =
+            client.fetch_file_objects::<FileObject>(FileObjectKind::Config.into(), names, true).await?;
         if stored.iter().any(|(_, bytes)| bytes.as_ref().is_some_and(|bytes| bytes[..] != draft.bytes.0[..]))
         {
             targets.push(file.target.clone());

@@ -86,8 +86,8 @@ fn the_policies_of_replicas_follow_deployments_and_rollbacks() {
         submit(&mut world, Request::AddPayload(RedactedBytes(b"RESTIC_PASSWORD=a".as_slice().into())));
     let Ok(RequestResult::Payload(payload)) = added else { panic!("{added:?}") };
     deploy(&mut world, |set| {
-        set.contents.push(ContentSpec {
-            kind: ContentKind::Secret,
+        set.file_objects.push(FileObjectSpec {
+            kind: FileObjectKind::Secret,
             name: "keys".into(),
             payload,
             ..Default::default()
@@ -98,7 +98,7 @@ fn the_policies_of_replicas_follow_deployments_and_rollbacks() {
     assert_eq!(volumes_with(&world, |spec| spec.credentials == "keys"), ["db-1", "db-2"]);
 
     deploy(&mut world, |set| set.prune = true).unwrap();
-    assert!(world.state.content_by_name(ContentKind::Secret, "keys").is_none());
+    assert!(world.state.file_object_by_name(FileObjectKind::Secret, "keys").is_none());
     deploy(&mut world, |set| set.backups.clear()).unwrap();
     assert_eq!(world.state.backup_policies().count(), 0);
     submit(&mut world, Request::RollbackSet { owner: "shop".into(), to: Some(1) }).unwrap();

@@ -1,7 +1,7 @@
 //! Cron jobs as users of configs, networks, images and volumes.
 
 use super::*;
-use crate::contents;
+use crate::file_objects;
 use crate::scenarios::described;
 use rswarm_control::admission::BackupAction;
 use rswarm_control::{reconcile::backups, reconcile::volumes, rules::images};
@@ -10,19 +10,19 @@ use rswarm_control::{reconcile::backups, reconcile::volumes, rules::images};
 fn the_next_run_gets_a_new_version_and_no_finished_run_executes_again() {
     let mut world = cluster();
     let mut reader = template("done");
-    contents::put(&mut world, "token", "one").expect("it is valid");
+    file_objects::put(&mut world, "token", "one").expect("it is valid");
     Arc::make_mut(&mut reader.task).containers[0]
         .options
         .configs
-        .push(contents::file("token", OnChange::Restart));
+        .push(file_objects::file("token", OnChange::Restart));
     create(&mut world, on(MINUTELY), reader).expect("it is valid");
     run_until(&mut world, 17 * MINUTE);
     let first = newest_task(&world);
-    contents::put(&mut world, "token", "two").expect("it is valid");
+    file_objects::put(&mut world, "token", "two").expect("it is valid");
     assert_eq!(newest_task(&world), first);
     run_until(&mut world, 18 * MINUTE);
     assert_eq!(newest_task(&world).spec.containers[0].options.configs[0].version, 2);
-    let remove = Request::RemoveContent { kind: ContentKind::Config, content: "token".into() };
+    let remove = Request::RemoveFileObject { kind: FileObjectKind::Config, file_object: "token".into() };
     assert!(submit(&mut world, &remove).is_err_and(|error| error.contains("in use by cron job job")));
     update(&mut world, on(MINUTELY), template("done"));
     assert_eq!(submit(&mut world, &remove), Ok(()));

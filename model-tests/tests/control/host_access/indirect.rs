@@ -8,9 +8,9 @@ use std::time::Duration;
 const SOCKET: &str = "bind=/var/run/docker.sock";
 
 fn set_secret(name: &str, payload: PayloadId) -> Request {
-    Request::UpdateContent {
-        kind: ContentKind::Secret,
-        content: name.into(),
+    Request::UpdateFileObject {
+        kind: FileObjectKind::Secret,
+        file_object: name.into(),
         version: None,
         labels: None,
         payload: Some(payload),
@@ -124,7 +124,7 @@ fn the_clusters_own_secrets_are_not_those_of_the_default_namespace() {
         assert_denied(&world, &caller, &secret(name, label, own), "cluster admin");
         let key = payload(&mut world, &Caller::root(), name);
         world.submit(&secret(name, label, key)).unwrap();
-        let removal = Request::RemoveContent { kind: ContentKind::Secret, content: name.into() };
+        let removal = Request::RemoveFileObject { kind: FileObjectKind::Secret, file_object: name.into() };
         for request in [create("web", &format!("secret={name}")), set_secret(name, own), removal] {
             assert_denied(&world, &caller, &request, "cluster admin");
         }

@@ -109,11 +109,11 @@ fn errors_name_nothing_in_other_namespaces() {
     world.submit(&network("blog/planted")).unwrap();
     let id = world.state.service_by_name("planted").unwrap().id.to_string();
     let mut set = stack("port=8080");
-    let Request::CreateContent(key) = secret("shop/app_key", "a", payload(&mut world, &editor(), "key"))
+    let Request::CreateFileObject(key) = secret("shop/app_key", "a", payload(&mut world, &editor(), "key"))
     else {
         panic!()
     };
-    set.contents.push(key);
+    set.file_objects.push(key);
     for (request, expected) in [
         (create("shop/web", "port=8080"), "port 8080 is already in use"),
         (Request::ApplySet(set), "port 8080 is already in use"),

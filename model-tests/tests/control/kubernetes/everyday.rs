@@ -203,7 +203,7 @@ fn a_pull_secret_of_the_default_service_account_becomes_a_credential() {
     assert!(
         cluster
             .state
-            .content_by_name(rswarm_control::model::ContentKind::Credential, "registry.test")
+            .file_object_by_name(rswarm_control::model::FileObjectKind::Credential, "registry.test")
             .is_some()
     );
 }

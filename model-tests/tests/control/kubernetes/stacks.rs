@@ -43,7 +43,7 @@ fn only_pruning_removes_omitted_objects_and_only_the_stacks_own() {
         [
             cluster.state.services().count(),
             cluster.state.manifests().count(),
-            cluster.state.contents().count()
+            cluster.state.file_objects().count()
         ],
         [2, 2, 0]
     );

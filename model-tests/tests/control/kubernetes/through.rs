@@ -210,9 +210,9 @@ fn values_schedules_and_autoscalers_follow_native_commands() {
         Cluster::serving(&[deployment("web", CONSUMER), config_map("old"), cron_job(), autoscaler].concat());
 
     let payload = cluster.add_payload(&Caller::root(), RedactedBytes(b"new"[..].into())).ok();
-    cluster.send(Request::UpdateContent {
-        kind: ContentKind::Config,
-        content: "conf_key".into(),
+    cluster.send(Request::UpdateFileObject {
+        kind: FileObjectKind::Config,
+        file_object: "conf_key".into(),
         version: None,
         labels: None,
         payload,
@@ -334,9 +334,9 @@ fn applying_a_stack_again_restores_a_value_in_the_object_and_its_pods() {
     let mut cluster = Cluster::new();
     cluster.write(stack(&yaml));
     let payload = cluster.add_payload(&Caller::root(), RedactedBytes(b"new"[..].into())).ok();
-    cluster.send(Request::UpdateContent {
-        kind: ContentKind::Config,
-        content: "conf_key".into(),
+    cluster.send(Request::UpdateFileObject {
+        kind: FileObjectKind::Config,
+        file_object: "conf_key".into(),
         version: None,
         labels: None,
         payload,
@@ -367,9 +367,9 @@ fn a_rolled_back_stack_shows_the_rotated_value_that_it_keeps() {
     cluster.write(stack(&yaml));
     cluster.write(stack(&(yaml + &deployment("api", PLAIN))));
     let payload = cluster.add_payload(&Caller::root(), RedactedBytes(b"new"[..].into())).ok();
-    cluster.send(Request::UpdateContent {
-        kind: ContentKind::Config,
-        content: "conf_key".into(),
+    cluster.send(Request::UpdateFileObject {
+        kind: FileObjectKind::Config,
+        file_object: "conf_key".into(),
         version: None,
         labels: None,
         payload,

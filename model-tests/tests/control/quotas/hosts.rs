@@ -13,8 +13,8 @@ pub(super) fn port(published: u16) -> PortSpec {
 pub(super) fn secret(world: &mut World, name: &str, text: &str, labels: Labels) -> Request {
     let added = world.submit(&Request::AddPayload(RedactedBytes(format!("{text}\n").as_bytes().into())));
     let Ok(RequestResult::Payload(payload)) = added else { panic!("{added:?}") };
-    Request::CreateContent(ContentSpec {
-        kind: ContentKind::Secret,
+    Request::CreateFileObject(FileObjectSpec {
+        kind: FileObjectKind::Secret,
         name: name.into(),
         labels,
         payload,

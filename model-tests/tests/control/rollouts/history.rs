@@ -217,14 +217,14 @@ fn a_rollback_keeps_a_renewed_certificate_unless_it_restores_secrets() {
             let upload =
                 shop.world.submit(&Request::AddPayload(RedactedBytes(certificate.as_bytes().into())));
             let Ok(RequestResult::Payload(payload)) = upload else { panic!("{upload:?}") };
-            let contents = vec![ContentSpec {
-                kind: ContentKind::Secret,
+            let file_objects = vec![FileObjectSpec {
+                kind: FileObjectKind::Secret,
                 name: "site".into(),
                 labels: [(CERTIFICATE_LABEL.to_owned(), String::new())].into(),
                 template: false,
                 payload,
             }];
-            shop.run(Request::ApplySet(DeclaredSet { contents, ..project(mark, "done", "app") }), 30);
+            shop.run(Request::ApplySet(DeclaredSet { file_objects, ..project(mark, "done", "app") }), 30);
         }
         shop.run(
             stack_rollback(None)
@@ -233,7 +233,8 @@ fn a_rollback_keeps_a_renewed_certificate_unless_it_restores_secrets() {
         );
 
         let state = &shop.world.state;
-        let (_, current) = state.content_by_name(ContentKind::Secret, "site").unwrap().current_version();
+        let (_, current) =
+            state.file_object_by_name(FileObjectKind::Secret, "site").unwrap().current_version();
         assert_eq!(&*state.payload(current.payload).unwrap().bytes.0, expected.as_bytes());
         assert_eq!(shop.running("web"), [1, 1]);
     }

@@ -6,7 +6,7 @@ use rswarm_control::admission::{RequestResult, admit_as};
 use rswarm_control::report::problems::collect_problems;
 use std::sync::Arc;
 
-const SECRET: ContentKind = ContentKind::Secret;
+const SECRET: FileObjectKind = FileObjectKind::Secret;
 
 impl Ops {
     fn with_key(services: &str) -> Self {
@@ -19,12 +19,12 @@ impl Ops {
     fn with_own_key(is_declared: bool, services: &str) -> Self {
         let mut ops = Self::empty();
         let key = ops.key("a");
-        ops.submit(&Request::CreateContent(key.clone()));
+        ops.submit(&Request::CreateFileObject(key.clone()));
         ops.push(&canary_shop(services, |set| mount(set, is_declared.then_some(key)))).run(10);
         ops
     }
 
-    fn key(&mut self, data: &str) -> ContentSpec {
+    fn key(&mut self, data: &str) -> FileObjectSpec {
         // A sync can only deploy data that it has uploaded itself.
         let request = Request::AddPayload(RedactedBytes(data.as_bytes().into()));
         let added = admit_as(&self.world.state, &sync::caller(self.sync()), None, &request, self.world.now);
@@ -32,7 +32,7 @@ impl Ops {
         if !changes.is_empty() {
             self.world.commit(changes).unwrap();
         }
-        ContentSpec { kind: SECRET, name: "key".into(), payload, ..ContentSpec::default() }
+        FileObjectSpec { kind: SECRET, name: "key".into(), payload, ..FileObjectSpec::default() }
     }
 
     fn push_key(&mut self, services: &str, data: &str) -> &mut Self {
@@ -42,9 +42,9 @@ impl Ops {
 
     fn update_key(&mut self, data: &str) -> &mut Self {
         let payload = Some(self.key(data).payload);
-        self.submit(&Request::UpdateContent {
+        self.submit(&Request::UpdateFileObject {
             kind: SECRET,
-            content: "key".into(),
+            file_object: "key".into(),
             version: None,
             labels: None,
             payload,
@@ -62,16 +62,16 @@ impl Ops {
         tasks.sort();
         format!(
             "{}: {}",
-            text(state.content_by_name(SECRET, "key").unwrap().current_version().1.payload),
+            text(state.file_object_by_name(SECRET, "key").unwrap().current_version().1.payload),
             tasks.concat()
         )
     }
 }
 
-fn mount(set: &mut DeclaredSet, declared: Option<ContentSpec>) {
-    set.contents.extend(declared);
+fn mount(set: &mut DeclaredSet, declared: Option<FileObjectSpec>) {
+    set.file_objects.extend(declared);
     for service in &mut set.services {
-        let file = ContentFile { name: "key".into(), ..ContentFile::default() };
+        let file = FileReference { name: "key".into(), ..FileReference::default() };
         Arc::make_mut(&mut service.spec.task).containers[0].options.secrets.push(file);
     }
 }
@@ -170,7 +170,7 @@ fn a_rollback_keeps_the_rotation_of_an_external_secret() {
 
 #[test]
 fn a_failed_commit_that_drops_a_secret_keeps_its_manual_value() {
-    let shop = |services: &str, key: Option<ContentSpec>| {
+    let shop = |services: &str, key: Option<FileObjectSpec>| {
         let mut set = set("shop", services);
         if key.is_some() {
             mount(&mut set, key);
@@ -188,7 +188,13 @@ fn a_failed_commit_that_drops_a_secret_keeps_its_manual_value() {
         ops.push(&shop("web=v1", Some(key))).run(10).update_key("b").push(&shop(services, None)).run(60);
         assert_eq!(ops.assert("failed", "v1", "release 1 ").data(), "b: bb");
         assert_eq!(
-            ops.push(&shop("web=v2", None)).run(60).assert("synced", "v2", "").world.state.contents().count(),
+            ops.push(&shop("web=v2", None))
+                .run(60)
+                .assert("synced", "v2", "")
+                .world
+                .state
+                .file_objects()
+                .count(),
             0
         );
     }
@@ -203,7 +209,7 @@ fn a_rollback_hands_back_what_the_failed_commit_adopted() {
         let key = ops.key("a");
         let mut manual = set("shop", "db=v1");
         mount(&mut manual, None);
-        ops.submit(&Request::CreateContent(key));
+        ops.submit(&Request::CreateFileObject(key));
         ops.submit(&Request::CreateService { spec: manual.services.remove(0).spec, networks: Vec::new() })
             .run(10);
         let mut declared = set("shop", "db=broken");

@@ -395,7 +395,7 @@ fn a_failed_hook_is_rolled_back_with_the_config_map_that_only_the_waiting_update
         "rolled back to release 1",
     );
     assert_eq!(repository.objects(), "ConfigMap/first Deployment/web Job/migrate");
-    assert_eq!(repository.ops.world.state.contents().count(), 1);
+    assert_eq!(repository.ops.world.state.file_objects().count(), 1);
 }
 
 #[test]

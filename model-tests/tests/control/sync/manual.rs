@@ -86,10 +86,10 @@ fn autoscaling_restarts_undeclared_fields_and_automatic_rollbacks_are_not_drift(
 
 #[test]
 fn a_stack_waits_for_an_external_secret_whose_rotation_is_not_drift() {
-    let file = ContentFile { name: "key".into(), ..ContentFile::default() };
+    let file = FileReference { name: "key".into(), ..FileReference::default() };
     let stacks = [shop_with("v1", |it| Arc::make_mut(&mut it.task).containers[0].options.secrets.push(file))];
     let mut ops = Ops::new(&stacks);
-    let kind = ContentKind::Secret;
+    let kind = FileObjectKind::Secret;
     assert_eq!(ops.sync().stacks["shop"].state, SyncState::Waiting);
     let [payload, next] = [b"a", b"b"].map(|bytes| {
         match ops.world.submit(&Request::AddPayload(RedactedBytes(bytes[..].into()))) {
@@ -97,15 +97,15 @@ fn a_stack_waits_for_an_external_secret_whose_rotation_is_not_drift() {
             other => panic!("{other:?}"),
         }
     });
-    ops.submit(&Request::CreateContent(ContentSpec {
+    ops.submit(&Request::CreateFileObject(FileObjectSpec {
         kind,
         name: "key".into(),
         payload,
-        ..ContentSpec::default()
+        ..FileObjectSpec::default()
     }));
-    ops.run(15).submit(&Request::UpdateContent {
+    ops.run(15).submit(&Request::UpdateFileObject {
         kind,
-        content: "key".into(),
+        file_object: "key".into(),
         version: None,
         labels: None,
         payload: Some(next),

@@ -1,11 +1,11 @@
 use super::*;
 use crate::admission::{Request, RequestResult, admit};
-use crate::model::{ContentFile, ContentSpec, DeclaredService, EnvVar, Joined, NetworkSpec, Observed};
+use crate::model::{DeclaredService, EnvVar, FileObjectSpec, FileReference, Joined, NetworkSpec, Observed};
 use crate::state::UNREFERENCED_PAYLOAD_TTL;
 use crate::testing::{Testbed, spec, testbed, with_task};
 
-fn conf(payload: PayloadId) -> ContentSpec {
-    ContentSpec { name: "conf".into(), payload, ..ContentSpec::default() }
+fn conf(payload: PayloadId) -> FileObjectSpec {
+    FileObjectSpec { name: "conf".into(), payload, ..FileObjectSpec::default() }
 }
 
 /// A service with an environment variable and a config as a file.
@@ -14,8 +14,8 @@ fn web(value: &str) -> DeclaredService {
         let container = &mut task.containers[0];
         container.env = vec![EnvVar { name: "A".into(), value: value.into() }];
         let name = "conf".into();
-        let mode = ContentFile::DEFAULT_MODE;
-        container.options.configs = vec![ContentFile { name, mode, ..ContentFile::default() }];
+        let mode = FileReference::DEFAULT_MODE;
+        container.options.configs = vec![FileReference { name, mode, ..FileReference::default() }];
     });
     DeclaredService { spec, fields: ["env", "configs"].map(str::to_owned).into(), networks: Vec::new() }
 }
@@ -24,8 +24,8 @@ fn plain(name: &str) -> DeclaredService {
     DeclaredService { spec: spec(name, 1), fields: BTreeSet::new(), networks: Vec::new() }
 }
 
-fn shop(contents: Vec<ContentSpec>, services: Vec<DeclaredService>) -> DeclaredSet {
-    DeclaredSet { owner: "shop".into(), contents, services, prune: true, ..DeclaredSet::default() }
+fn shop(file_objects: Vec<FileObjectSpec>, services: Vec<DeclaredService>) -> DeclaredSet {
+    DeclaredSet { owner: "shop".into(), file_objects, services, prune: true, ..DeclaredSet::default() }
 }
 
 fn apply(testbed: &mut Testbed, set: DeclaredSet) {
@@ -120,7 +120,7 @@ fn payloads_referenced_only_by_a_release_are_retained() {
     let payload = testbed.payload(b"old");
     deploy(&mut testbed, shop(vec![conf(payload)], vec![web("1")]));
     apply(&mut testbed, shop(Vec::new(), Vec::new()));
-    assert_eq!(testbed.state.contents().count(), 0);
+    assert_eq!(testbed.state.file_objects().count(), 0);
     let unnamed = testbed.payload(b"never named");
     testbed.pass(UNREFERENCED_PAYLOAD_TTL * 2);
     testbed.tick();
@@ -133,12 +133,18 @@ fn payloads_referenced_only_by_a_release_are_retained() {
 fn a_rollback_returns_to_the_version_of_a_config_outside_the_set_on_request() {
     let mut testbed = testbed();
     let [old, new] = ["old", "new"].map(|text| testbed.payload(text.as_bytes()));
-    testbed.submit(&Request::CreateContent(conf(old))).expect("a free name");
+    testbed.submit(&Request::CreateFileObject(conf(old))).expect("a free name");
     deploy(&mut testbed, shop(Vec::new(), vec![web("1")]));
-    let kind = ContentKind::Config;
-    let content = "conf".to_owned();
+    let kind = FileObjectKind::Config;
+    let file_object = "conf".to_owned();
     testbed
-        .submit(&Request::UpdateContent { kind, content, version: None, labels: None, payload: Some(new) })
+        .submit(&Request::UpdateFileObject {
+            kind,
+            file_object,
+            version: None,
+            labels: None,
+            payload: Some(new),
+        })
         .expect("it exists");
     apply(&mut testbed, shop(Vec::new(), vec![web("2")]));
     assert_eq!(runs(&testbed), ("2".into(), "new".into(), Some(1)));
@@ -150,7 +156,7 @@ fn a_rollback_returns_to_the_version_of_a_config_outside_the_set_on_request() {
         "done"
     );
     assert_eq!(runs(&testbed), ("1".into(), "old".into(), Some(1)));
-    let current = testbed.state.contents().next().expect("it exists").current_version().1.payload;
+    let current = testbed.state.file_objects().next().expect("it exists").current_version().1.payload;
     assert_eq!(current, new, "other services may use it");
 }
 
@@ -199,7 +205,10 @@ fn all_objects_of_an_owner_are_removed_with_its_releases() {
     let remove = Request::RemoveSet { owner: "shop".into() };
     assert_eq!(testbed.message(&remove), "done");
     let names: Vec<&str> = testbed.state.services().map(|service| service.spec.name.as_str()).collect();
-    assert_eq!((names, testbed.state.contents().count(), releases(&testbed).len()), (vec!["other"], 0, 0));
+    assert_eq!(
+        (names, testbed.state.file_objects().count(), releases(&testbed).len()),
+        (vec!["other"], 0, 0)
+    );
     assert!(testbed.state.network_by_name("back").is_some(), "a task still uses it");
     let task = testbed.state.tasks().find(|task| task.service_name == "web").expect("it still runs").id;
     testbed.report(task, Observed::Shutdown);

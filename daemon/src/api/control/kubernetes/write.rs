@@ -7,7 +7,7 @@ use crate::api::requests::{Committed, Purpose};
 use crate::api::{set::apply_set_response, set_images::keep_existing_digests};
 use futures_util::future::BoxFuture;
 use rswarm_control::admission::{self, BatchStep, Rejection, Request, preview_batch};
-use rswarm_control::model::{CLUSTER_NETWORK, ContentKind, namespace_of};
+use rswarm_control::model::{CLUSTER_NETWORK, FileObjectKind, namespace_of};
 use rswarm_control::report::dry_run::DryRunOutcome;
 use rswarm_control::rules::access::{self, Caller};
 use rswarm_control::state::{RequestId, State};
@@ -112,9 +112,9 @@ impl Control {
                 let after = access::view(&preview, self.caller());
                 let request =
                     pb::WriteObjectsRequest { namespace: write.namespace.clone(), ..request.clone() };
-                let rehearsal = Some(wire::dry_run_response(&before, request, &plan, &outcome));
+                let dry_run = Some(wire::dry_run_response(&before, request, &plan, &outcome));
                 return Ok(pb::WriteObjectsResponse {
-                    rehearsal,
+                    dry_run,
                     warnings,
                     ..wire::response(&write, &plan, Some((&before, &after)))
                 });
@@ -171,7 +171,7 @@ impl Control {
                 Ok(resolved) => warnings.extend(resolved.warnings),
                 // Only warn: the digest lookup cannot use a pull secret that this same write creates, but the nodes
                 // will be able to.
-                Err(error) if set.contents.iter().any(|it| it.kind == ContentKind::Credential) => {
+                Err(error) if set.file_objects.iter().any(|it| it.kind == FileObjectKind::Credential) => {
                     warnings
                         .push(format!("nodes will use the new pull secret; without it: {}", error.message()));
                 }

@@ -1,7 +1,7 @@
 //! The secrets of builds. They are sent to the builder on request, and are not stored in the cluster.
 
-use super::contents::redacted_bytes;
 use super::cursor::ParseContext;
+use super::file_objects::redacted_bytes;
 use super::objects::name_and_external;
 use super::{Applied, Cursor, Key, Noted, handled_elsewhere, parse_object, sanitize_for_display};
 use crate::compose::tree::Node;

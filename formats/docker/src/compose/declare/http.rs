@@ -2,7 +2,7 @@
 
 use super::objects::find;
 use super::{Cursor, Draft};
-use rswarm_control::model::{ContentKind, EXPOSE_LABEL, HttpRoute};
+use rswarm_control::model::{EXPOSE_LABEL, FileObjectKind, HttpRoute};
 use rswarm_control::util::csv;
 use std::rc::Rc;
 
@@ -53,16 +53,18 @@ fn parse_long_form(from: &Cursor<'_>) -> Option<HttpRoute> {
 fn with_cluster_names(from: &Cursor<'_>, mut route: HttpRoute, into: &mut Draft) -> Option<HttpRoute> {
     let objects = Rc::clone(&into.objects);
     for option in &mut route.options {
-        let content = match HttpRoute::referenced_content(option) {
-            Some((kind @ ContentKind::Secret, key)) => (kind, find(&objects.secrets, "secrets", from, key)?),
+        let file_object = match HttpRoute::referenced_file_object(option) {
+            Some((kind @ FileObjectKind::Secret, key)) => {
+                (kind, find(&objects.secrets, "secrets", from, key)?)
+            }
             Some((kind, key)) => (kind, find(&objects.configs, "configs", from, key)?),
             None => continue,
         };
-        let (kind, content) = content;
-        if content.is_external {
-            into.external.insert((kind.word(), content.name.clone()));
+        let (kind, file_object) = file_object;
+        if file_object.is_external {
+            into.external.insert((kind.word(), file_object.name.clone()));
         }
-        *option = format!("{}={}", rswarm_routes::options::split(option).0, content.name);
+        *option = format!("{}={}", rswarm_routes::options::split(option).0, file_object.name);
     }
     Some(route)
 }

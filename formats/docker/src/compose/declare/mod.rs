@@ -10,13 +10,13 @@ mod backup;
 mod build;
 mod build_secrets;
 mod container;
-mod contents;
 mod cron;
 mod cursor;
 mod depends_on;
 mod deploy;
 mod elsewhere;
 mod env;
+mod file_objects;
 mod hooks;
 mod http;
 mod limits;
@@ -37,15 +37,15 @@ mod strategy;
 mod table;
 
 use super::{LoadResult, Options, Project, load};
-use crate::draft::ContentDraft;
+use crate::draft::FileObjectDraft;
 use crate::files::{Declared, Files, Outcome, ReadResult};
 use cursor::{Cursor, ParseContext};
 use names::sanitize_for_display;
 pub use names::service_name;
 use objects::Objects;
 use path_layout::Layout;
-pub use path_names::content_name;
-use rswarm_control::model::{Condition, ContentKind, dependency_order, find_cycle_through};
+pub use path_names::file_object_name;
+use rswarm_control::model::{Condition, FileObjectKind, dependency_order, find_cycle_through};
 use service::Draft;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -132,9 +132,13 @@ fn parse_project(scope: &ParseContext<'_>, options: &Options) -> Declared {
             declared.builds.entry(scope.service_name(key)).or_insert(build);
         }
     }
-    let mut contents = BTreeMap::new();
-    let content_objects = objects.secrets.values().chain(objects.configs.values());
-    add_secrets_and_configs(&top, content_objects.filter_map(|object| object.value.clone()), &mut contents);
+    let mut file_objects = BTreeMap::new();
+    let secrets_and_configs = objects.secrets.values().chain(objects.configs.values());
+    add_secrets_and_configs(
+        &top,
+        secrets_and_configs.filter_map(|object| object.value.clone()),
+        &mut file_objects,
+    );
     let mut joined = BTreeSet::new();
     let mut names = BTreeMap::new();
     for (key, from) in &services {
@@ -142,7 +146,7 @@ fn parse_project(scope: &ParseContext<'_>, options: &Options) -> Declared {
         joined.extend(draft.networks.keys().cloned());
         declared.external.append(&mut draft.external);
         declared.create_paths.append(&mut draft.create_paths);
-        add_secrets_and_configs(from, draft.contents.drain(..), &mut contents);
+        add_secrets_and_configs(from, draft.file_objects.drain(..), &mut file_objects);
         let before = scope.error_count();
         if let Some((at, build)) = from.get("build").zip(declared.builds.get(&scope.service_name(key))) {
             match (build.has_image, options.can_build) {
@@ -179,7 +183,7 @@ fn parse_project(scope: &ParseContext<'_>, options: &Options) -> Declared {
         }
     }
     sidecars::merge(&members, &mut declared.services);
-    declared.contents = contents.into_values().collect();
+    declared.file_objects = file_objects.into_values().collect();
     backup::add_policies(&top, &objects, &mut declared);
     let mut keys = BTreeMap::new();
     for (key, network) in objects.networks.iter().filter(|(key, it)| !it.is_external && joined.contains(*key))
@@ -226,13 +230,13 @@ fn link_services(drafts: &mut BTreeMap<&str, Draft>) {
 /// Adds secrets and configs. Several services can share a config that was created from a mounted file.
 fn add_secrets_and_configs(
     from: &Cursor<'_>,
-    drafts: impl Iterator<Item = ContentDraft>,
-    contents: &mut BTreeMap<(ContentKind, String), ContentDraft>,
+    drafts: impl Iterator<Item = FileObjectDraft>,
+    file_objects: &mut BTreeMap<(FileObjectKind, String), FileObjectDraft>,
 ) {
     for draft in drafts {
         let name = draft.name.clone();
         let bytes = draft.bytes.clone();
-        if contents.entry((draft.kind, name.clone())).or_insert(draft).bytes != bytes {
+        if file_objects.entry((draft.kind, name.clone())).or_insert(draft).bytes != bytes {
             from.reject(format!(
                 "two different secrets or configs would be called {name}; rename one with `name:`"
             ));
@@ -259,7 +263,7 @@ pub fn keys() -> Vec<KnownKey> {
         documented_keys("services.*.blkio_config.", &[limits::BLKIO_KEYS]),
         documented_keys("services.*.build.", &[build::BUILD_KEYS]),
         documented_keys("services.*.build.secrets.*.", &[build_secrets::SECRET_KEYS]),
-        documented_keys("services.*.configs.*.", &[contents::FILE_KEYS]),
+        documented_keys("services.*.configs.*.", &[file_objects::FILE_KEYS]),
         documented_keys("services.*.depends_on.*.", &[depends_on::DEPENDS_ON_KEYS]),
         documented_keys("services.*.deploy.placement.", &[deploy::PLACEMENT_KEYS]),
         documented_keys("services.*.deploy.placement.preferences.*.", &[deploy::PREFERENCE_KEYS]),
@@ -291,8 +295,8 @@ pub fn keys() -> Vec<KnownKey> {
         documented_keys("services.*.deploy.", &[deploy::DEPLOY_KEYS]),
         documented_keys("networks.*.", &[objects::NETWORK_KEYS]),
         documented_keys("volumes.*.", &[objects::VOLUME_KEYS]),
-        documented_keys("secrets.*.", &[contents::CONTENT_KEYS]),
-        documented_keys("configs.*.", &[contents::CONTENT_KEYS]),
+        documented_keys("secrets.*.", &[file_objects::FILE_OBJECT_KEYS]),
+        documented_keys("configs.*.", &[file_objects::FILE_OBJECT_KEYS]),
         inner,
     ]
     .concat()

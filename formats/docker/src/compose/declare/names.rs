@@ -5,7 +5,7 @@ pub(super) use rswarm_control::util::spelling::sanitize_for_display;
 /// The longest DNS label, in bytes.
 const LABEL_MAX: usize = 63;
 /// The longest name of a secret or a config, in characters.
-pub(super) const CONTENT_NAME_MAX: usize = 64;
+pub(super) const FILE_OBJECT_NAME_MAX: usize = 64;
 
 /// The cluster-wide name of a stack's service, from its Compose key.
 pub fn service_name(stack: &str, key: &str) -> String {
@@ -40,11 +40,11 @@ pub(super) fn check_dns_label(kind: &str, name: &str) -> Result<(), String> {
 }
 
 pub(super) fn check_secret_or_config_name(kind: &str, name: &str) -> Result<(), String> {
-    if name.len() <= CONTENT_NAME_MAX && has_valid_chars(name, "-_.") {
+    if name.len() <= FILE_OBJECT_NAME_MAX && has_valid_chars(name, "-_.") {
         return Ok(());
     }
     Err(format!(
-        "invalid {kind} name `{}`: names in the cluster must be 1 to {CONTENT_NAME_MAX} letters, digits, `-`, \
+        "invalid {kind} name `{}`: names in the cluster must be 1 to {FILE_OBJECT_NAME_MAX} letters, digits, `-`, \
         `_` or `.`, and start and end with a letter or digit; choose another with `name:`",
         sanitize_for_display(name)
     ))

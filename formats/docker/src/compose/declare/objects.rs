@@ -3,10 +3,10 @@
 use super::names::{check_dns_label, sanitize_for_display, to_dns_label};
 use super::table::check_extension;
 use super::{Applied, Cursor, Key, Noted, Only, Rejected, handled_elsewhere, parse_object};
-use super::{build_secrets, contents};
-use crate::draft::ContentDraft;
+use super::{build_secrets, file_objects};
+use crate::draft::FileObjectDraft;
 use rswarm_control::admission::NetworkSpec;
-use rswarm_control::model::{ContentKind, HOST_NETWORK, Labels, STACK_LABEL, VolumeScope, VolumeSpec};
+use rswarm_control::model::{FileObjectKind, HOST_NETWORK, Labels, STACK_LABEL, VolumeScope, VolumeSpec};
 use rswarm_control::util::spelling::typo_hint;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,8 +32,8 @@ pub(super) struct Objects {
     pub(super) networks: BTreeMap<String, Object<NetworkSpec>>,
     pub(super) volumes: BTreeMap<String, Object<(VolumeSpec, VolumeScope)>>,
     /// The secrets. An object's value is `None` if it is external, is only used by builds, or was rejected.
-    pub(super) secrets: BTreeMap<String, Object<Option<ContentDraft>>>,
-    pub(super) configs: BTreeMap<String, Object<Option<ContentDraft>>>,
+    pub(super) secrets: BTreeMap<String, Object<Option<FileObjectDraft>>>,
+    pub(super) configs: BTreeMap<String, Object<Option<FileObjectDraft>>>,
     pub(super) services: BTreeSet<String>,
     /// The services that have `x-cron`.
     pub(super) cron_jobs: BTreeSet<String>,
@@ -69,11 +69,11 @@ impl Objects {
                 if build_only_secret_keys.contains(key) {
                     Object { name: key.to_owned(), is_external: false, value: None }
                 } else {
-                    parse_secret_or_config(from, key, ContentKind::Secret)
+                    parse_secret_or_config(from, key, FileObjectKind::Secret)
                 }
             }),
             configs: parse_section(top, "configs", |from, key| {
-                parse_secret_or_config(from, key, ContentKind::Config)
+                parse_secret_or_config(from, key, FileObjectKind::Config)
             }),
             cron_jobs: cron_jobs.map(|(key, _)| key.name.clone()).collect(),
             services: services.map(|(key, _)| key.name.clone()).collect(),
@@ -275,8 +275,12 @@ fn parse_volume(from: &Cursor<'_>, key: &str) -> Object<(VolumeSpec, VolumeScope
     Object { name, is_external, value: (value, super::mounts::parse_scope(from)) }
 }
 
-fn parse_secret_or_config(from: &Cursor<'_>, key: &str, kind: ContentKind) -> Object<Option<ContentDraft>> {
+fn parse_secret_or_config(
+    from: &Cursor<'_>,
+    key: &str,
+    kind: FileObjectKind,
+) -> Object<Option<FileObjectDraft>> {
     let (name, is_external) = name_and_external(from, key);
-    let value = if is_external { None } else { contents::parse_content(from, kind, &name) };
+    let value = if is_external { None } else { file_objects::parse_file_object(from, kind, &name) };
     Object { name, is_external, value }
 }

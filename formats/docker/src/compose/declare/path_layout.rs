@@ -2,7 +2,7 @@
 
 use super::path_names::{self, Components, format_path, relative_to};
 use crate::files::{Files, LocalPath, MountedPath};
-use rswarm_control::model::ContentKind;
+use rswarm_control::model::FileObjectKind;
 use std::collections::BTreeMap;
 
 /// The bind mounts of all services, grouped by relative source path.
@@ -164,18 +164,18 @@ fn choose_storage(
     let is_imported = |is_file| existing.volumes.get(&name(is_file)) == Some(&true);
     let volume =
         |is_file| Storage::Volume { name: name(is_file), is_file, is_imported: is_imported(is_file) };
-    let content = existing.contents.get(&path_names::content_name(prefix, source));
+    let file_object = existing.file_objects.get(&path_names::file_object_name(prefix, source));
     match (files.local_paths.get(source), files.contents.get(source)) {
         (None, Some(_)) => Storage::SecretOrConfig,
         (None, None) => Storage::Rejected(files.missing.get(source).cloned().unwrap_or_default()),
         (local @ Some(LocalPath::File { .. }), bytes) => {
             // Stay compatible with earlier versions, which stored every mounted file as a read-only config that any
             // service could share on any node.
-            let uses_legacy_config = !existing.supports_uploads || content == Some(&false);
+            let uses_legacy_config = !existing.supports_uploads || file_object == Some(&false);
             let kind = if is_owner_only(local) && !uses_legacy_config {
-                ContentKind::Secret
+                FileObjectKind::Secret
             } else {
-                ContentKind::Config
+                FileObjectKind::Config
             };
             let fits = bytes.is_some_and(|bytes| (1..=kind.max_bytes()).contains(&bytes.len()));
             let needs_any_node =
@@ -191,7 +191,7 @@ fn choose_storage(
         }
         (Some(LocalPath::Absent | LocalPath::Empty), _) if existing_volume(true).is_some() => volume(true),
         (Some(LocalPath::Absent | LocalPath::Empty), _)
-            if content.is_some() && existing_volume(false).is_none() =>
+            if file_object.is_some() && existing_volume(false).is_none() =>
         {
             Storage::Rejected("the path was deployed as a file, which is missing now".to_owned())
         }

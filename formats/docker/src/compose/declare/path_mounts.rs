@@ -6,10 +6,10 @@ use super::names::sanitize_for_display;
 use super::objects::labels;
 use super::path_layout::{PathMount, Storage, is_owner_only};
 use super::path_names::{self, components, format_path};
-use super::{Draft, contents};
-use crate::draft::ContentDraft;
+use super::{Draft, file_objects};
+use crate::draft::FileObjectDraft;
 use crate::files::{LocalPath, MOUNTED_FILE_LABEL};
-use rswarm_control::model::{ContentFile, ContentKind, Mount, Upload, VolumeScope, VolumeSpec};
+use rswarm_control::model::{FileObjectKind, FileReference, Mount, Upload, VolumeScope, VolumeSpec};
 use std::path::{Path, PathBuf};
 
 /// A bind mount of a relative path.
@@ -148,18 +148,18 @@ fn volume_mount(path: &[String], storage: &Storage, mount: RelativeMount) -> Opt
 /// A small file is stored as a config, or as a secret if only its owner can read it.
 fn mount_as_config(from: &Cursor<'_>, mount: &RelativeMount, bytes: &[u8], into: &mut Draft) {
     let files = from.scope.files;
-    let name = path_names::content_name(&from.scope.stack_scoped_name(""), &mount.source);
+    let name = path_names::file_object_name(&from.scope.stack_scoped_name(""), &mount.source);
     let local = files.local_paths.get(&mount.source);
-    let is_secret = is_owner_only(local) && bytes.len() <= ContentKind::Secret.max_bytes();
-    let kind = if is_secret { ContentKind::Secret } else { ContentKind::Config };
-    let mut draft = ContentDraft {
+    let is_secret = is_owner_only(local) && bytes.len() <= FileObjectKind::Secret.max_bytes();
+    let kind = if is_secret { FileObjectKind::Secret } else { FileObjectKind::Config };
+    let mut draft = FileObjectDraft {
         kind,
         name: name.clone(),
         labels: labels(from),
         template: false,
-        bytes: contents::redacted_bytes(bytes),
+        bytes: file_objects::redacted_bytes(bytes),
     };
-    if let Err(reason) = contents::validate_draft(&draft) {
+    if let Err(reason) = file_objects::validate_draft(&draft) {
         return from.reject(reason);
     }
     if !mount.read_only {
@@ -167,15 +167,17 @@ fn mount_as_config(from: &Cursor<'_>, mount: &RelativeMount, bytes: &[u8], into:
             "the file is copied into the cluster as {kind} {name} and is read-only; add `:ro` to silence this warning"
         ));
     }
-    let mut file = ContentFile {
+    let mut file = FileReference {
         target: mount.target.clone(),
-        mode: ContentFile::DEFAULT_MODE,
-        ..ContentFile::default()
+        mode: FileReference::DEFAULT_MODE,
+        ..FileReference::default()
     };
     match local {
         // Preserve the file's mode and owner, unless it was first deployed by a version that did not: that stack may
         // rely on the file being world-readable.
-        Some(&LocalPath::File { mode, uid, gid }) if files.existing.contents.get(&name) != Some(&false) => {
+        Some(&LocalPath::File { mode, uid, gid })
+            if files.existing.file_objects.get(&name) != Some(&false) =>
+        {
             file.mode = mode & 0o777;
             file.uid = uid;
             file.gid = gid;
@@ -188,8 +190,8 @@ fn mount_as_config(from: &Cursor<'_>, mount: &RelativeMount, bytes: &[u8], into:
     let profile = &mut into.container.options;
     let (mounted, field) =
         if is_secret { (&mut profile.secrets, "secrets") } else { (&mut profile.configs, "configs") };
-    mounted.push(ContentFile { name, ..file });
-    into.contents.push(draft);
+    mounted.push(FileReference { name, ..file });
+    into.file_objects.push(draft);
     // Declare `configs` even for a secret, because an earlier deployment may have mounted the same file as a config.
     into.fields.extend([field, "configs"]);
 }

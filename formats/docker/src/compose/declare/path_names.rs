@@ -1,6 +1,6 @@
 //! Maps a project's relative paths to object names. The names identify stored data, so the mapping must never change.
 
-use super::names::CONTENT_NAME_MAX;
+use super::names::FILE_OBJECT_NAME_MAX;
 
 /// The longest part of a volume's name that comes from the path, in bytes.
 const PATH_BYTES_MAX: usize = 48;
@@ -21,10 +21,10 @@ pub(super) fn directory_from_name(prefix: &str, name: &str) -> Option<Components
 }
 
 /// The config or secret name for a file: the stack's prefix, followed by the end of the path as written.
-pub fn content_name(prefix: &str, path: &str) -> String {
+pub fn file_object_name(prefix: &str, path: &str) -> String {
     let sanitize = |c: char| if c.is_ascii_alphanumeric() || "._-".contains(c) { c } else { '-' };
     let path: String = path.chars().map(sanitize).collect();
-    let available = CONTENT_NAME_MAX.saturating_sub(prefix.len());
+    let available = FILE_OBJECT_NAME_MAX.saturating_sub(prefix.len());
     let end = path.get(path.len().saturating_sub(available)..).unwrap_or_default();
     format!("{prefix}{}", end.trim_matches(|c: char| !c.is_ascii_alphanumeric()))
 }

@@ -6,10 +6,10 @@ use super::names::check_dns_label;
 use super::objects::{Objects, labels};
 use super::path_mounts;
 use super::{
-    Cursor, Key, api_socket, attachments, container, contents, cron, depends_on, deploy, elsewhere, env,
+    Cursor, Key, api_socket, attachments, container, cron, depends_on, deploy, elsewhere, env, file_objects,
     http, limits, mounts, parse_object, ports, privileges,
 };
-use crate::draft::{ContentDraft, ServiceDraft};
+use crate::draft::{FileObjectDraft, ServiceDraft};
 use rswarm_control::admission::downgrade_to_on_failure;
 use rswarm_control::model::{
     Condition, ContainerSpec, EndpointSpec, EnvVar, Labels, OnNodeLoss, Placement, RestartPolicy,
@@ -23,7 +23,7 @@ use std::sync::Arc;
 pub(super) const SERVICE_KEYS: &[&[Key<Draft>]] = &[
     super::autoscale::KEYS,
     container::KEYS,
-    contents::KEYS,
+    file_objects::KEYS,
     cron::KEYS,
     deploy::KEYS,
     elsewhere::KEYS,
@@ -74,7 +74,7 @@ pub(super) struct Draft {
     /// Whether other services wait for this service to complete.
     pub(super) is_completion_awaited: bool,
     /// Configs and secrets created from bind-mounted files.
-    pub(super) contents: Vec<ContentDraft>,
+    pub(super) file_objects: Vec<FileObjectDraft>,
     pub(super) external: BTreeSet<(&'static str, String)>,
     pub(super) create_paths: BTreeSet<String>,
     /// Bind mounts of relative paths, which are processed after the other keys.
@@ -184,7 +184,7 @@ pub(super) fn read(from: &Cursor<'_>, key: &str, objects: &Rc<Objects>) -> Draft
         networks: BTreeMap::new(),
         aliases: BTreeSet::new(),
         is_completion_awaited: false,
-        contents: Vec::new(),
+        file_objects: Vec::new(),
         external: BTreeSet::new(),
         create_paths: BTreeSet::new(),
         relative_mounts: Vec::new(),

@@ -4,7 +4,7 @@
 //! Settings that would change a container but are not in the model are rejected; harmless ones cause a warning.
 
 mod container;
-mod content;
+mod file_object;
 mod network;
 mod profile;
 mod service;
@@ -12,10 +12,10 @@ mod strategy;
 mod task;
 
 use super::fields;
-use crate::draft::{ContentDraft, ServiceDraft};
+use crate::draft::{FileObjectDraft, ServiceDraft};
 use crate::note::{Note, Rejection};
 use rswarm_control::admission::NetworkSpec;
-use rswarm_control::model::{ContentKind, Dependencies, EndpointSpec, Labels, Mode};
+use rswarm_control::model::{Dependencies, EndpointSpec, FileObjectKind, Labels, Mode};
 use rswarm_control::model::{ServiceSpec, TaskSpec, UpdateConfig};
 use serde_json::Value as Json;
 use std::sync::Arc;
@@ -92,8 +92,11 @@ pub fn parse_network(json: &Json) -> Result<(NetworkSpec, Vec<Note>), Rejection>
 ///
 /// # Errors
 /// If a value is invalid or not supported.
-pub fn parse_content(json: &Json, kind: ContentKind) -> Result<(ContentDraft, Vec<Note>), Rejection> {
-    fields::read(json, |from| content::parse_content_draft(from, kind))
+pub fn parse_file_object(
+    json: &Json,
+    kind: FileObjectKind,
+) -> Result<(FileObjectDraft, Vec<Note>), Rejection> {
+    fields::read(json, |from| file_object::parse_file_object_draft(from, kind))
 }
 
 #[cfg(test)]

@@ -6,12 +6,12 @@ use crate::docker::health::parse_test;
 use crate::short::{normalize_capability, on_change, parse_host_address};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use rswarm_control::ContentId;
+use rswarm_control::FileObjectId;
+use rswarm_control::model::{Device, DnsConfig, LogDriver, RuntimeOptions, Seccomp, Ulimit, Userns};
 use rswarm_control::model::{
-    ContentFile, FieldFile, HealthTest, LifecycleHook, OnChange, Readiness, ScratchMount, TaskField,
+    FieldFile, FileReference, HealthTest, LifecycleHook, OnChange, Readiness, ScratchMount, TaskField,
     local_name,
 };
-use rswarm_control::model::{Device, DnsConfig, LogDriver, RuntimeOptions, Seccomp, Ulimit, Userns};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
@@ -112,7 +112,7 @@ types! {
     });
     BTreeMap<String, Ulimit> = |from, key| from.objects(key, |from, _| Some(parse_ulimit(from))).into_iter().collect();
     Vec<Device> = |from, key| from.objects(key, |from, _| Some(parse_device(from)));
-    Vec<ContentFile> = |from, key| {
+    Vec<FileReference> = |from, key| {
         let kind = key.trim_end_matches('s');
         from.objects(key, |from, _| Some(parse_file_reference(from, kind)))
     };
@@ -132,7 +132,7 @@ types! {
         target: from.text("Target").unwrap_or_default(),
         text: from.text("Text").unwrap_or_default(),
         field: from.parse_with("Field", str::parse::<TaskField>),
-        mode: from.number("Mode").unwrap_or(ContentFile::DEFAULT_MODE),
+        mode: from.number("Mode").unwrap_or(FileReference::DEFAULT_MODE),
     }));
     BTreeMap<String, TaskField> = |from, key| {
         let all = from.string_map(key).into_iter();
@@ -175,37 +175,40 @@ fn parse_privileges(from: &mut Fields, profile: &mut RuntimeOptions) {
 }
 
 /// Reads a secret or config reference. `kind` is the prefix of its ID and name keys.
-fn parse_file_reference(from: &mut Fields, kind: &str) -> ContentFile {
+fn parse_file_reference(from: &mut Fields, kind: &str) -> FileReference {
     let name = from.text(&format!("{kind}Name")).unwrap_or_default();
     // Ignore an ID that does not parse, such as one from another cluster; the name still identifies the secret or
     // config.
-    let content = from.text(&format!("{kind}ID")).and_then(|id| id.parse().ok()).unwrap_or_default();
+    let file_object = from.text(&format!("{kind}ID")).and_then(|id| id.parse().ok()).unwrap_or_default();
     let on_change = from.parse_with("OnChange", on_change);
-    let file = from.object("File", |from| ContentFile {
+    let file = from.object("File", |from| FileReference {
         target: from.text("Name").unwrap_or_default(),
         uid: from.parse_with("UID", parse_number).unwrap_or_default(),
         gid: from.parse_with("GID", parse_number).unwrap_or_default(),
-        mode: from.number("Mode").unwrap_or(ContentFile::DEFAULT_MODE),
-        ..ContentFile::default()
+        mode: from.number("Mode").unwrap_or(FileReference::DEFAULT_MODE),
+        ..FileReference::default()
     });
     let target = if file.target == local_name(&name) { String::new() } else { file.target.clone() };
     let version = from.nonzero_number("Version").unwrap_or_default();
     let on_change = on_change.unwrap_or_default();
-    ContentFile { content, name, version, target, on_change, as_env: from.boolean("AsEnv"), ..file }
+    FileReference { file_object, name, version, target, on_change, as_env: from.boolean("AsEnv"), ..file }
 }
 
 /// Restores the version and the on-change action from the previous spec, because Docker clients drop those keys.
 /// Otherwise a reference would move to the current version, which would replace the tasks.
-fn keep_versions(files: &mut [ContentFile], before: &[ContentFile]) {
+fn keep_versions(files: &mut [FileReference], before: &[FileReference]) {
     for file in files {
         // Preserve `as_env` from the previous reference with the same target, even if another secret now supplies the
         // value.
         let mut same_target = before.iter().filter(|old| old.display_target() == file.display_target());
-        let old = same_target.clone().find(|old| old.content == file.content).or_else(|| same_target.next());
+        let old = same_target
+            .clone()
+            .find(|old| old.file_object == file.file_object)
+            .or_else(|| same_target.next());
         file.as_env |= file.version == 0 && old.is_some_and(|old| old.as_env);
-        let is_same = |old: &&ContentFile| match file.content {
-            ContentId(0) => old.name == file.name,
-            id => old.content == id,
+        let is_same = |old: &&FileReference| match file.file_object {
+            FileObjectId(0) => old.name == file.name,
+            id => old.file_object == id,
         };
         let Some(old) = before.iter().filter(is_same).max_by_key(|old| old.target == file.target) else {
             continue;
@@ -217,7 +220,7 @@ fn keep_versions(files: &mut [ContentFile], before: &[ContentFile]) {
             }
         }
         if file.version == old.version {
-            file.content = old.content;
+            file.file_object = old.file_object;
             file.payload = old.payload;
             file.template = old.template;
         }

@@ -4,7 +4,7 @@ use super::{
     Case, container, declared, env, file, files, options, port, project, task, texts, volume, web, with,
 };
 use rswarm_control::model::{
-    Condition, ContentFile, Device, EndpointMode, HOST_GATEWAY_ADDR, HealthTest, Mode, Mount, OnChange,
+    Condition, Device, EndpointMode, FileReference, HOST_GATEWAY_ADDR, HealthTest, Mode, Mount, OnChange,
     PortMode, PortSpec, Probe, Propagation, Protocol, RestartCondition, Seccomp, Swap, Ulimit, UpdateOrder,
     Userns,
 };
@@ -118,7 +118,7 @@ const CONTAINER: &[Case] = &[
     ("read_only: 'yes'", |s| container(s).read_only = true),
     ("secrets: [{source: key, target: /k, uid: '103', mode: 0440, x-on-change: signal=HUP}]", |s| {
         let on_change = OnChange::Signal("HUP".into());
-        let file = ContentFile { uid: 103, mode: 0o440, on_change, ..file("shop_key", "/k") };
+        let file = FileReference { uid: 103, mode: 0o440, on_change, ..file("shop_key", "/k") };
         container(s).options.secrets = vec![file];
     }),
     ("security_opt: ['apparmor:unconfined']", |s| container(s).options.apparmor = "unconfined".into()),
@@ -269,7 +269,7 @@ fn a_merged_file_declares_the_same() {
         let first = declared(&text);
         let again = declared(&write(&merged.root));
         assert_eq!(first.services, again.services, "{line}");
-        assert_eq!((first.networks, first.contents), (again.networks, again.contents), "{line}");
+        assert_eq!((first.networks, first.file_objects), (again.networks, again.file_objects), "{line}");
     }
 }
 

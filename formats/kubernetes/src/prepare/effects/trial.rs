@@ -114,9 +114,13 @@ impl Outcome {
         for workload in &translation.workloads {
             write!(deployed, "{:?} {:?} {:?}", workload.service, workload.cron, workload.autoscale).unwrap();
         }
-        for content in &translation.contents {
-            write!(deployed, "{:?} {} {:?} {:?}", content.kind, content.name, content.labels, content.bytes)
-                .unwrap();
+        for file_object in &translation.file_objects {
+            write!(
+                deployed,
+                "{:?} {} {:?} {:?}",
+                file_object.kind, file_object.name, file_object.labels, file_object.bytes
+            )
+            .unwrap();
         }
         // A template's hash follows all its fields, including those that do nothing.
         for template in objects.iter().filter_map(Object::pod_template) {

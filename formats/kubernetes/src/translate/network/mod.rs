@@ -20,7 +20,7 @@ pub(crate) use policy::is_default_deny;
 pub use service::is_placeholder;
 pub(crate) use service::{FORMER_SELECTOR, protocol, selects, target_port};
 
-use super::context::{Content, Context, Workload};
+use super::context::{Context, FileObject, Workload};
 use crate::diagnostic::Diagnostics;
 use crate::support::{Support, applied, rejected, stored, warned, warned_unless, whole};
 
@@ -83,7 +83,7 @@ pub(crate) const FIELDS: &[Support] = &[
 pub fn translate<'a>(
     context: &Context<'a>,
     workloads: &mut Vec<Workload<'a>>,
-    contents: &mut Vec<Content<'a>>,
+    file_objects: &mut Vec<FileObject<'a>>,
     diagnostics: &mut Diagnostics,
 ) -> NetworkPlan {
     let named_pods = pods::NamedPods::new(context, diagnostics);
@@ -95,7 +95,7 @@ pub fn translate<'a>(
     }
     external::check_unused(context, diagnostics);
     let backends = service::translate(context, workloads, diagnostics);
-    let mut routes = routes::RouteTranslator { context, workloads, contents, diagnostics, backends };
+    let mut routes = routes::RouteTranslator { context, workloads, file_objects, diagnostics, backends };
     context.objects_of_kind("Ingress").into_iter().for_each(|object| ingress::translate(&mut routes, object));
     context
         .objects_of_kind("HTTPRoute")

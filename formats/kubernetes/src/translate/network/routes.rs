@@ -1,13 +1,13 @@
 //! Adds HTTP routes to the workloads behind Services, and declares the secrets that routes need.
 
 use super::service::{Backend, Backends, find_backend, placeholder, protocol};
-use super::{Content, Context, PodClass, Workload, pool};
+use super::{Context, FileObject, PodClass, Workload, pool};
 use crate::diagnostic::Diagnostics;
 use crate::json::Json;
 use crate::object::{Field, Object};
 use crate::translate::service_name;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use rswarm_control::model::{CERTIFICATE_LABEL, ContentKind, HttpRoute, Labels, Protocol};
+use rswarm_control::model::{CERTIFICATE_LABEL, FileObjectKind, HttpRoute, Labels, Protocol};
 use serde_json::Value;
 
 /// The route option that matches only the path itself.
@@ -19,7 +19,7 @@ pub(super) const ROUTES_MAX: usize = 128;
 pub(super) struct RouteTranslator<'a, 'b> {
     pub context: &'b Context<'a>,
     pub workloads: &'b mut Vec<Workload<'a>>,
-    pub contents: &'b mut Vec<Content<'a>>,
+    pub file_objects: &'b mut Vec<FileObject<'a>>,
     pub diagnostics: &'b mut Diagnostics,
     pub backends: Backends<'a>,
 }
@@ -138,14 +138,14 @@ impl<'a> RouteTranslator<'a, '_> {
     ) -> Option<String> {
         let object = self.context.get("Secret", secret)?;
         let name = service_name(&format!("{secret}_{purpose}"));
-        if !self.contents.iter().any(|it| it.kind == ContentKind::Secret && it.name == name) {
+        if !self.file_objects.iter().any(|it| it.kind == FileObjectKind::Secret && it.name == name) {
             let value = |key: &&str| {
                 BASE64_STANDARD.decode(object.0["data"][*key].text()).ok().filter(|it| !it.is_empty())
             };
             let bytes = keys.iter().map(value).collect::<Option<Vec<_>>>()?.join(&b'\n');
-            self.contents.push(Content {
+            self.file_objects.push(FileObject {
                 object,
-                kind: ContentKind::Secret,
+                kind: FileObjectKind::Secret,
                 name: name.clone(),
                 labels,
                 bytes,

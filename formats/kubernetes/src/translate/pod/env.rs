@@ -1,12 +1,12 @@
 //! Translates a container's environment variables, including the downward API.
 
-use super::contents::{FILES_MAX, keys};
+use super::file_objects::{FILES_MAX, keys};
 use super::{PodTranslator, resources};
 use crate::json::Json;
 use crate::object::{Field, Object};
 use crate::quantity;
 use crate::translate::labels::COMPLETION_INDEX;
-use rswarm_control::model::{ContainerSpec, ContentFile, EnvVar, RuntimeOptions, TaskField};
+use rswarm_control::model::{ContainerSpec, EnvVar, FileReference, RuntimeOptions, TaskField};
 
 const VARIABLES_MAX: usize = 4096;
 const ENV_BYTES_MAX: usize = 1 << 20;
@@ -67,13 +67,13 @@ impl PodTranslator<'_> {
     ) -> Option<()> {
         remove_env_source(name, &mut container.options);
         container.env.retain(|it| it.name != name);
-        let file = ContentFile {
+        let file = FileReference {
             target: name.into(),
             as_env: true,
-            mode: ContentFile::DEFAULT_MODE,
-            ..ContentFile::default()
+            mode: FileReference::DEFAULT_MODE,
+            ..FileReference::default()
         };
-        self.add_content(source, key, file, &mut container.options)
+        self.add_file_object(source, key, file, &mut container.options)
     }
 
     /// The value of the `fieldRef` or `resourceFieldRef` in `origin`.
@@ -181,7 +181,7 @@ fn add_literal(name: &str, mut value: String, container: &mut ContainerSpec) {
         let alias = format!("RSWARM_ORIGINAL_{name}");
         let field =
             options.field_env.remove(name).map(|field| options.field_env.insert(alias.clone(), field));
-        let file = options.content_files_mut().find(|(_, it)| it.target == name);
+        let file = options.file_references_mut().find(|(_, it)| it.target == name);
         if file.map(|(_, it)| it.target.clone_from(&alias)).is_some() || field.is_some() {
             value = value.replace(&reference, &format!("$({alias})"));
         }

@@ -27,7 +27,7 @@ impl PodTranslator<'_> {
                 let options = &container.options;
                 let is_overridden = |link: &EnvVar| {
                     options.field_env.contains_key(&link.name)
-                        || options.content_files().any(|(_, file)| file.as_env && file.target == link.name)
+                        || options.file_references().any(|(_, file)| file.as_env && file.target == link.name)
                 };
                 let all = self.context.objects_of_kind("Service").into_iter().flat_map(service_links);
                 all.filter(|link| !is_overridden(link)).take(VARIABLES_MAX).collect()

@@ -1,9 +1,9 @@
 //! Translates a pod template into a task spec, and ConfigMaps and Secrets into the configs and secrets that tasks use.
 
 mod claims;
-mod contents;
 mod env;
 mod fields;
+mod file_objects;
 mod identity;
 mod links;
 mod probes;
@@ -15,8 +15,8 @@ mod tests;
 mod volumes;
 
 pub use claims::check_claims;
-pub use contents::{content_name, contents};
 pub(crate) use fields::FIELDS;
+pub use file_objects::{file_object_name, file_objects};
 pub(crate) use links::service_links;
 
 use super::context::{Context, Workload};

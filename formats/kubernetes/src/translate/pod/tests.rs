@@ -1,7 +1,7 @@
 use crate::diagnostic::Diagnostics;
 use crate::manifest::objects;
 use crate::translate::context::Context;
-use rswarm_control::model::{ContainerRole, ContentKind, TaskSpec};
+use rswarm_control::model::{ContainerRole, FileObjectKind, TaskSpec};
 use rswarm_control::state::State;
 
 const SOURCES: &str = "
@@ -20,15 +20,15 @@ fn translate(container: &str, pod: &str, more: &str) -> (TaskSpec, String) {
     let mut diagnostics = Diagnostics::default();
     let result = crate::translate::translate(&Context::new("default", &state, &all), &mut diagnostics);
     let task = TaskSpec::clone(&result.workloads[0].service.spec.task);
-    for (kind, file) in task.containers[0].options.content_files() {
-        assert!(result.contents.iter().any(|it| it.kind == kind && it.name == file.name), "{file:?}");
+    for (kind, file) in task.containers[0].options.file_references() {
+        assert!(result.file_objects.iter().any(|it| it.kind == kind && it.name == file.name), "{file:?}");
     }
     (task, diagnostics.to_string())
 }
 
 fn files(task: &TaskSpec) -> Vec<String> {
-    let all = task.containers[0].options.content_files();
-    all.map(|(_, it)| format!("{}={}", it.path(ContentKind::Config), it.name)).collect()
+    let all = task.containers[0].options.file_references();
+    all.map(|(_, it)| format!("{}={}", it.path(FileObjectKind::Config), it.name)).collect()
 }
 
 #[test]

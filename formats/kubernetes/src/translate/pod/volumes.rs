@@ -1,13 +1,13 @@
 //! Translates volume mounts. ConfigMap, Secret and downward API volumes become directories of individually declared
 //! files.
 
-use super::contents::{FILES_MAX, keys};
+use super::file_objects::{FILES_MAX, keys};
 use super::{PodTranslator, absolute_path};
 use crate::json::Json;
 use crate::object::Field;
 use crate::quantity::units;
 use rswarm_control::model::{
-    ContainerSpec, ContentFile, FieldFile, RuntimeOptions, ScratchMount, is_subpath,
+    ContainerSpec, FieldFile, FileReference, RuntimeOptions, ScratchMount, is_subpath,
 };
 use serde_json::Value;
 
@@ -140,10 +140,10 @@ impl PodTranslator<'_> {
             if self.has_key(source, key, &reference)
                 && let Some((target, mode)) = files.reserve_target(path, item, options)
             {
-                self.add_content(
+                self.add_file_object(
                     source,
                     key,
-                    ContentFile { target, mode, ..ContentFile::default() },
+                    FileReference { target, mode, ..FileReference::default() },
                     options,
                 )?;
             }

@@ -20,7 +20,7 @@ use crate::object::{Object, ObjectKey};
 use crate::translate::Context;
 use rswarm_control::Timestamp;
 use rswarm_control::admission::{
-    Authority, BatchStep, CronAction, Rejection, Request, find_content, find_network, find_service,
+    Authority, BatchStep, CronAction, Rejection, Request, find_file_object, find_network, find_service,
     preview_batch,
 };
 use rswarm_control::model::{Manifest, QualifiedName, ServiceSpec, TaskSpec, namespace_of};
@@ -63,8 +63,9 @@ pub(super) fn affected_namespace(state: &State, request: &Request) -> Option<Str
         Request::ChangeCronJob { name, action, .. } if *action != CronAction::Run => {
             state.cron_job(QualifiedName::normalize(name))?.declaration.clone()?
         }
-        Request::UpdateContent { kind, content, .. } | Request::RemoveContent { kind, content } => {
-            find_content(state, *kind, content).ok()?.declaration.clone()?
+        Request::UpdateFileObject { kind, file_object, .. }
+        | Request::RemoveFileObject { kind, file_object } => {
+            find_file_object(state, *kind, file_object).ok()?.declaration.clone()?
         }
         Request::UpdateNetwork { network, .. } => {
             let network = find_network(state, network).ok().filter(|network| network.is_default())?;
@@ -242,7 +243,7 @@ impl Reflector<'_> {
     fn reflect(&mut self, manifest: &Manifest, object: Object) -> Result<(), Rejection> {
         match self.request {
             _ if !manifest.revisions.is_empty() => self.reflect_workload(manifest, object),
-            Some(Request::UpdateContent { .. } | Request::RemoveContent { .. }) => {
+            Some(Request::UpdateFileObject { .. } | Request::RemoveFileObject { .. }) => {
                 self.reflect_values(manifest, object)?
             }
             Some(Request::ChangeAccounts(action)) => {

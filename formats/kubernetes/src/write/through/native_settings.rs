@@ -74,7 +74,7 @@ impl Planner<'_> {
             let mut differences =
                 deployed.differences(&WorkloadSettings { spec, ..translated.clone() }, suspects);
             let has_old_data =
-                deployed.spec.task.content_files().any(|file| !self.state.is_current_data(file));
+                deployed.spec.task.file_references().any(|file| !self.state.is_current_data(file));
             differences.extend((has_old_data && !deployed.spec.mode.is_job()).then_some(OLD_DATA));
             self.set_differences(&key, &differences);
         }
@@ -109,7 +109,7 @@ impl Planner<'_> {
                 settings.spec.task = deployed.spec.task.clone();
             } else {
                 set_template_hash(&mut settings.spec, &hash);
-                settings.spec.content_files_mut().for_each(unpin);
+                settings.spec.file_references_mut().for_each(unpin);
                 kept.remove(OLD_DATA);
             }
 

@@ -4,23 +4,23 @@ use super::Reflector;
 use crate::json::{object_mut, remove};
 use crate::object::Object;
 use crate::translate::namespace::granted_roles;
-use crate::translate::pod::content_name;
+use crate::translate::pod::file_object_name;
 use rswarm_control::admission::Rejection;
 use rswarm_control::admission::Request;
-use rswarm_control::model::{ContentKind, Manifest, qualify};
+use rswarm_control::model::{FileObjectKind, Manifest, qualify};
 use rswarm_control::rules::accounts::AccountOperation;
 use rswarm_control::state::State;
 
 impl Reflector<'_> {
     pub(super) fn reflect_values(&mut self, stored: &Manifest, mut object: Object) -> Result<(), Rejection> {
-        let kind = if stored.kind == "Secret" { ContentKind::Secret } else { ContentKind::Config };
+        let kind = if stored.kind == "Secret" { FileObjectKind::Secret } else { FileObjectKind::Config };
         let mut manifest = stored.clone();
         let is_rollback =
             matches!(self.request, Some(Request::RollbackSet { .. } | Request::ChangeSync { .. }));
         for (key, shown) in &stored.values {
-            let name = qualify(&stored.namespace, &content_name(&stored.name, key));
+            let name = qualify(&stored.namespace, &file_object_name(&stored.name, key));
             let payload =
-                |state: &State| Some(state.content_by_name(kind, &name)?.current_version().1.payload);
+                |state: &State| Some(state.file_object_by_name(kind, &name)?.current_version().1.payload);
             let new = payload(self.context.state);
             let is_reflected = if is_rollback {
                 new.is_none_or(|new| self.before.has_same_data(new, *shown)) || object.0["immutable"] == true
@@ -41,7 +41,7 @@ impl Reflector<'_> {
             remove(object_mut(&mut object.0, field), key);
             manifest.values.remove(key);
             if let Some(payload) = new.and_then(|id| self.before.payload(id)) {
-                let is_binary = kind == ContentKind::Config && str::from_utf8(&payload.bytes.0).is_err();
+                let is_binary = kind == FileObjectKind::Config && str::from_utf8(&payload.bytes.0).is_err();
                 object_mut(&mut object.0, if is_binary { "binaryData" } else { field })[key] = "".into();
                 manifest.values.insert(key.clone(), payload.id);
             }

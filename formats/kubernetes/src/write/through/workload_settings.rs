@@ -3,7 +3,7 @@
 use crate::names::{TEMPLATE_HASH_LABEL, template_hash_of};
 use crate::translate::{NATIVE_FIELDS, Workload};
 use rswarm_control::admission::{copy_field, field_names};
-use rswarm_control::model::{AutoscalePolicy, ContentFile, CronSpec, EnvVar, ServiceSpec, UpdateConfig};
+use rswarm_control::model::{AutoscalePolicy, CronSpec, EnvVar, FileReference, ServiceSpec, UpdateConfig};
 use rswarm_control::state::State;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -137,7 +137,7 @@ impl WorkloadSettings {
         spec.scheduling.get_or_insert_default();
         spec.strategy.get_or_insert_default();
         set_template_hash(spec, "");
-        spec.content_files_mut().for_each(unpin);
+        spec.file_references_mut().for_each(unpin);
 
         let task = Arc::make_mut(&mut spec.task);
         task.force = 0;
@@ -155,8 +155,8 @@ impl WorkloadSettings {
 }
 
 /// Makes a file refer to the current data of its secret or config.
-pub(super) fn unpin(file: &mut ContentFile) {
-    file.content = Default::default();
+pub(super) fn unpin(file: &mut FileReference) {
+    file.file_object = Default::default();
     file.version = 0;
     file.payload = Default::default();
 }

@@ -4,11 +4,11 @@ use super::OneOff;
 use crate::stack::{ResolveImage, request};
 use crate::{Client, IntoMessage as _, pb};
 use anyhow::{Context as _, Result};
-use rswarm_control::admission::ContentSpec;
+use rswarm_control::admission::FileObjectSpec;
 use rswarm_control::model::{
-    Content, ContentKind, ONE_OFF_SERVICE_LABEL, ONE_OFF_STACK_LABEL, STACK_LABEL, ServiceSpec,
+    FileObject, FileObjectKind, ONE_OFF_SERVICE_LABEL, ONE_OFF_STACK_LABEL, STACK_LABEL, ServiceSpec,
 };
-use rswarm_formats::draft::ContentDraft;
+use rswarm_formats::draft::FileObjectDraft;
 use rswarm_formats::files::Declared;
 use rswarm_formats::files::set::DeployMode;
 use std::sync::Arc;
@@ -18,15 +18,15 @@ pub async fn remove_copies(client: &mut Client, job: &ServiceSpec) -> Result<()>
     if !job.labels.contains_key(ONE_OFF_STACK_LABEL) {
         return Ok(());
     }
-    for kind in [ContentKind::Config, ContentKind::Secret] {
-        let files = || job.task.containers.iter().flat_map(|container| container.options.content_files());
-        for (content, _) in client.fetch_contents::<Content>(kind.into(), &[], false).await? {
-            if content.labels.contains_key(ONE_OFF_SERVICE_LABEL)
-                && files().any(|(_, file)| file.name == content.name)
+    for kind in [FileObjectKind::Config, FileObjectKind::Secret] {
+        let files = || job.task.containers.iter().flat_map(|container| container.options.file_references());
+        for (file_object, _) in client.fetch_file_objects::<FileObject>(kind.into(), &[], false).await? {
+            if file_object.labels.contains_key(ONE_OFF_SERVICE_LABEL)
+                && files().any(|(_, file)| file.name == file_object.name)
             {
-                let kind = pb::ContentKind::from(kind).into();
-                let request = pb::RemoveContentRequest { kind, content: content.name };
-                client.control.remove_content(request).await.into_message()?;
+                let kind = pb::FileObjectKind::from(kind).into();
+                let request = pb::RemoveFileObjectRequest { kind, file_object: file_object.name };
+                client.control.remove_file_object(request).await.into_message()?;
             }
         }
     }
@@ -45,23 +45,25 @@ impl OneOff {
         let stack = labels.get(STACK_LABEL).cloned().unwrap_or_default();
         for (index, draft) in self.withheld.iter().enumerate() {
             let containers = Arc::make_mut(&mut self.spec.task).containers.iter_mut();
-            let files = containers.flat_map(|container| container.options.content_files_mut());
+            let files = containers.flat_map(|container| container.options.file_references_mut());
             let files: Vec<_> =
                 files.filter(|(kind, file)| *kind == draft.kind && file.name == draft.name).collect();
             if files.is_empty() || !needs_copy(client, &stack, draft).await? {
                 continue;
             }
 
-            let copy = ContentSpec {
+            let copy = FileObjectSpec {
                 kind: draft.kind,
                 name: format!("{}-{index}", self.unique_name),
                 labels: labels.clone(),
                 template: draft.template,
-                ..ContentSpec::default()
+                ..FileObjectSpec::default()
             };
             let payload = client.add_payload(draft.bytes.0.to_vec().into()).await?;
-            let created =
-                client.control.create_content(pb::CreateContentRequest { payload, ..(&copy).into() }).await;
+            let created = client
+                .control
+                .create_file_object(pb::CreateFileObjectRequest { payload, ..(&copy).into() })
+                .await;
             created.into_message().with_context(|| format!("cannot copy {} {}", draft.kind, draft.name))?;
             for (_, file) in files {
                 file.target = file.display_target().to_owned();
@@ -73,9 +75,9 @@ impl OneOff {
 }
 
 /// Only the managers can compare a secret, and they know whether a deployment would keep a rotated value.
-async fn needs_copy(client: &mut Client, stack: &str, draft: &ContentDraft) -> Result<bool> {
-    if draft.kind != ContentKind::Config {
-        let declared = Declared { contents: vec![draft.clone()], ..Declared::default() };
+async fn needs_copy(client: &mut Client, stack: &str, draft: &FileObjectDraft) -> Result<bool> {
+    if draft.kind != FileObjectKind::Config {
+        let declared = Declared { file_objects: vec![draft.clone()], ..Declared::default() };
         let set = request(
             client,
             stack,
@@ -86,13 +88,13 @@ async fn needs_copy(client: &mut Client, stack: &str, draft: &ContentDraft) -> R
         )
         .await?;
         let what = Some(pb::planned_request::What::ApplySet(set));
-        return match client.diagnostics.rehearse(pb::PlannedRequest { what }).await {
+        return match client.diagnostics.dry_run(pb::PlannedRequest { what }).await {
             // As during a canary, which admits no change.
             Err(status) if status.code() == tonic::Code::FailedPrecondition => Ok(true),
             plan => Ok(!plan.into_message()?.changes.is_empty()),
         };
     }
     let names = std::slice::from_ref(&draft.name);
-    let deployed = client.fetch_contents::<Content>(draft.kind.into(), names, true).await?.pop();
+    let deployed = client.fetch_file_objects::<FileObject>(draft.kind.into(), names, true).await?.pop();
     Ok(deployed.and_then(|(_, bytes)| bytes).is_none_or(|bytes| *bytes != *draft.bytes.0))
 }

@@ -15,7 +15,7 @@ use rswarm_control::admission::{Joined, NetworkRef};
 use rswarm_control::model::{ContainerSpec, Mount, STACK_LABEL, Service, ServiceSpec, sibling};
 use rswarm_control::rules::uploads::spec_uploads;
 use rswarm_control::{ServiceId, level};
-use rswarm_formats::draft::{ContentDraft, ServiceDraft};
+use rswarm_formats::draft::{FileObjectDraft, ServiceDraft};
 use rswarm_formats::files::Declared;
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher as _, RandomState};
@@ -32,7 +32,7 @@ pub struct OneOff {
     /// The job's generated name, even if the caller gives it another.
     unique_name: String,
     /// The project's secrets and configs that were not deployed for the sake of running services.
-    withheld: Vec<ContentDraft>,
+    withheld: Vec<FileObjectDraft>,
 }
 
 /// A service as its files declare it, with its image built and its relative mounts uploaded.
@@ -43,12 +43,16 @@ pub struct Template {
     /// Whether the service has an empty `entrypoint`, so that its spec has the command in that place.
     pub lacks_entrypoint: bool,
     create_paths: BTreeSet<String>,
-    withheld: Vec<ContentDraft>,
+    withheld: Vec<FileObjectDraft>,
 }
 
 impl Template {
     /// Takes a service out of a deployment.
-    pub(super) fn extract(declared: &mut Declared, name: &str, withheld: Vec<ContentDraft>) -> Option<Self> {
+    pub(super) fn extract(
+        declared: &mut Declared,
+        name: &str,
+        withheld: Vec<FileObjectDraft>,
+    ) -> Option<Self> {
         Some(Self {
             service: overrides::omit(declared, name)?,
             lacks_entrypoint: declared.without_entrypoint.contains(name),
