@@ -4,39 +4,37 @@ mod autoscale;
 mod caller;
 mod canaries;
 mod kubernetes;
+mod networks;
+mod nodes;
 mod per_call;
 mod services;
 mod settings;
+mod streams;
 
 pub(super) use kubernetes::ManifestController;
 pub(crate) use kubernetes::NamespaceLocks;
+pub(super) use nodes::parse_node_update;
 
 use super::certificates;
 use super::file_objects;
 use super::local::format_join_tokens;
-use super::logs::{self, LogSelection, LogTarget};
 use super::requests::Committed;
 use super::set;
-use super::watch;
-use super::{local_tasks, pools, rotation, routes};
+use super::{local_tasks, rotation, routes};
 use crate::member::Member;
 use rswarm_base::host::HostServices;
 use rswarm_base::identity::token;
-use rswarm_base::rpc::access::{ConfirmedState, calling_node};
+use rswarm_base::rpc::access::ConfirmedState;
 use rswarm_base::rpc::dial::Dialer;
 use rswarm_base::rpc::stale::{self, ReadView};
 use rswarm_base::rpc::{Reply, Stream, stream_from_channel};
-use rswarm_control::admission::{
-    DataPolicy, NetworkSpec, NodeUpdate, Rejection, Request as AdmissionRequest, RequestResult, find_network,
-    find_node, find_running_task, find_service, no_such_service_or_task,
-};
-use rswarm_control::model::{Availability, NodeStatus, Role, SecretString, Service, ServiceSpec, local_name};
-use rswarm_control::rules::access::{self, Action, Caller, View};
+use rswarm_control::admission::{Rejection, Request as AdmissionRequest, RequestResult};
+use rswarm_control::model::{SecretString, Service, ServiceSpec};
+use rswarm_control::reconcile::address_pools;
+use rswarm_control::rules::access::{self, Caller, View};
 use rswarm_control::state::{ParseRequestIdError, RequestId, State};
-use rswarm_control::{reconcile::address_pools, reconcile::volumes, report::drain};
 use rswarm_manager::Manager;
 use rswarm_manager::cluster::{CallerCluster, rejection_status};
-use rswarm_proto::Problem;
 use rswarm_proto::headers::{REQUEST_ID, STALE};
 use rswarm_proto::secret::random_bytes;
 use rswarm_proto::v1 as pb;
@@ -173,53 +171,8 @@ pub(super) fn parse_spec(value: Option<pb::ServiceSpec>) -> Result<ServiceSpec, 
     ServiceSpec::try_from(value).map_err(|error| Status::invalid_argument(format!("spec.{error}")))
 }
 
-/// Parses the strings of a repeated field.
-fn parse_all<T: std::str::FromStr<Err: std::fmt::Display>>(
-    field: &str,
-    texts: &[String],
-) -> Result<Vec<T>, Status> {
-    let read = |text: &String| text.parse().map_err(|error| format!("{field}: {error}"));
-    texts.iter().map(read).collect::<Result<_, _>>().map_err(Status::invalid_argument)
-}
-
-/// The tasks that are still on drained nodes, with the reason.
-fn remaining_drain_tasks(state: &View) -> Vec<pb::Remaining> {
-    let drained = state.nodes().filter(|node| node.availability == Availability::Drain);
-    let remaining = drained.flat_map(|node| {
-        let remaining = drain::remaining_tasks(state, node.id).into_iter();
-        remaining.map(|remaining| pb::Remaining {
-            node_id: node.id.to_string(),
-            task_id: remaining.task.to_string(),
-            name: remaining.name,
-            why: remaining.message,
-        })
-    });
-    remaining.collect()
-}
-
-pub(super) fn parse_node_update(request: pb::UpdateNodeRequest) -> Result<NodeUpdate, Status> {
-    let availability = request.availability.map(|_| Availability::try_from(request.availability()));
-    let availability = availability
-        .transpose()
-        .map_err(|problem: Problem| Status::invalid_argument(format!("availability: {problem}")))?;
-    Ok(NodeUpdate {
-        role: request.role.map(|_| parse_role(request.role())).transpose()?,
-        node: request.node,
-        version: version(request.version),
-        availability,
-        labels_add: request.labels_add.into_iter().collect(),
-        labels_rm: request.labels_rm,
-        taints_add: parse_all("taints_add", &request.taints_add)?,
-        taints_rm: parse_all("taints_rm", &request.taints_rm)?,
-    })
-}
-
 pub(super) fn with_author(author: String, operation: AdmissionRequest) -> AdmissionRequest {
     AdmissionRequest::By { author, request: Box::new(operation) }
-}
-
-fn with_keep_volumes(keep_volumes: bool, operation: AdmissionRequest) -> AdmissionRequest {
-    if keep_volumes { operation.with_data_policy(DataPolicy::Keep) } else { operation }
 }
 
 fn update_service_response(
@@ -235,10 +188,6 @@ fn update_service_response(
     let id = before.id.to_string();
     let images = Vec::new();
     pb::UpdateServiceResponse { id, changed, warnings, version, revision, images }
-}
-
-fn parse_role(value: pb::Role) -> Result<Role, Status> {
-    Role::try_from(value).map_err(|problem: Problem| Status::invalid_argument(format!("role: {problem}")))
 }
 
 fn join_tokens(state: &View) -> Result<pb::GetJoinTokensResponse, Status> {
@@ -351,7 +300,7 @@ impl pb::control_server::Control for Control {
         request: Request<pb::RotateJoinTokenRequest>,
     ) -> Reply<pb::GetJoinTokensResponse> {
         let request_id = request_id(&request)?;
-        let role = parse_role(request.into_inner().role())?;
+        let role = nodes::parse_role(request.into_inner().role())?;
         let (_, state) = self
             .admit(
                 request_id,
@@ -365,60 +314,15 @@ impl pb::control_server::Control for Control {
     }
 
     async fn list_nodes(&self, request: Request<pb::ListNodesRequest>) -> Reply<pb::ListNodesResponse> {
-        let view_state = self.read_state(&request).await?;
-        let state = &view_state.state;
-        let leader = rswarm_manager::leader_hint(&self.manager()?.cluster().log().status());
-        let voters = self.manager()?.cluster().voters();
-        let voting = || voters.values().filter_map(|voter| state.node(voter.node));
-        let demoted = voting().filter(|node| node.role == Role::Worker);
-        view_state.respond(pb::ListNodesResponse {
-            nodes: state.nodes().map(|node| (&**node).into()).collect(),
-            self_id: (self.local_node_id)(),
-            leader_id: leader.map(|leader| leader.node).unwrap_or_default(),
-            demoted_voters: demoted.map(|node| node.id.to_string()).collect(),
-            reachable_managers: voting()
-                .filter(|node| node.raft.is_none_or(|id| voters.contains_key(&id)))
-                .filter(|node| matches!(node.status, NodeStatus::Ready | NodeStatus::Unknown))
-                .map(|node| node.id.to_string())
-                .filter(|node| (self.is_replicating)(node))
-                .collect(),
-            remaining: remaining_drain_tasks(state),
-        })
+        self.handle_list_nodes(request).await
     }
 
     async fn update_node(&self, request: Request<pb::UpdateNodeRequest>) -> Reply<pb::UpdateNodeResponse> {
-        let request_id = request_id(&request)?;
-        let update = parse_node_update(request.into_inner())?;
-        let state = self.read_linearizable().await?;
-        let repeated = is_already_applied(&state, request_id);
-        let before = find_node(&state, &update.node).map_err(rejected)?;
-        let update = NodeUpdate { node: before.id.to_string(), ..update };
-        let role = update.role;
-        let (_, state) = self.admit(request_id, AdmissionRequest::UpdateNode(update)).await?;
-        let node =
-            state.node(before.id).ok_or_else(|| Status::not_found("the node has just been removed"))?;
-        let changed = repeated || node.meta.version != before.meta.version;
-        let vote_pending = role == Some(Role::Manager) && !self.wait_for_vote(&node.id.to_string()).await?;
-        Ok(Response::new(pb::UpdateNodeResponse { node: Some((&**node).into()), changed, vote_pending }))
+        self.handle_update_node(request).await
     }
 
     async fn remove_node(&self, request: Request<pb::RemoveNodeRequest>) -> Reply<pb::RemoveNodeResponse> {
-        let request_id = request_id(&request)?;
-        let pb::RemoveNodeRequest { node, force, keep_volumes } = request.into_inner();
-        let state = self.read_linearizable().await?;
-        if let Some(response) = request_id.and_then(|id| state.stored_response(id)) {
-            if let RequestResult::Node(removed) = response {
-                self.manager()?.cluster().wait_for_vote_removal(removed).await?;
-            }
-            return Ok(Response::new(pb::RemoveNodeResponse { id: node, warnings: Vec::new() }));
-        }
-        let id = find_node(&state, &node).map_err(rejected)?.id;
-        let operation =
-            with_keep_volumes(keep_volumes, AdmissionRequest::RemoveNode { node: id.to_string(), force });
-        let (_, after) = self.admit(request_id, operation).await?;
-        let mut warnings = volumes::data_loss_warnings(&state, &after, id);
-        warnings.extend(rswarm_control::reconcile::backups::removal_warning(&state, id));
-        Ok(Response::new(pb::RemoveNodeResponse { id: id.to_string(), warnings }))
+        self.handle_remove_node(request).await
     }
 
     async fn create_service(
@@ -475,78 +379,28 @@ impl pb::control_server::Control for Control {
         &self,
         request: Request<pb::CreateNetworkRequest>,
     ) -> Reply<pb::CreateNetworkResponse> {
-        let request_id = request_id(&request)?;
-        let request = request.into_inner();
-        let requested =
-            NetworkSpec::try_from(request).map_err(|error| Status::invalid_argument(error.to_string()))?;
-        let (response, _) = self.admit(request_id, AdmissionRequest::CreateNetwork(requested)).await?;
-        let RequestResult::Network(id) = response else {
-            return Err(Status::internal("no network was created"));
-        };
-        Ok(Response::new(pb::CreateNetworkResponse { id: id.to_string() }))
+        self.handle_create_network(request).await
     }
 
     async fn update_network(
         &self,
         request: Request<pb::UpdateNetworkRequest>,
     ) -> Reply<pb::UpdateNetworkResponse> {
-        let request_id = request_id(&request)?;
-        let pb::UpdateNetworkRequest { network, isolated, subnet } = request.into_inner();
-        if !subnet.is_empty() {
-            if isolated.is_some() {
-                return Err(Status::invalid_argument(
-                    "change the subnet and the isolation in separate requests",
-                ));
-            }
-            let subnet = (subnet != "auto").then(|| pools::parse_subnet("subnet", &subnet)).transpose()?;
-            let (response, state) =
-                self.admit(request_id, AdmissionRequest::ReplaceDefaultNetwork { network, subnet }).await?;
-            let RequestResult::Network(id) = response else {
-                return Err(Status::internal("no network was replaced"));
-            };
-            let name = state.network(id).map(|network| network.name.clone()).unwrap_or_default();
-            return Ok(Response::new(pb::UpdateNetworkResponse { id: id.to_string(), name }));
-        }
-        let network = find_network(&*self.read_linearizable().await?, &network).map_err(rejected)?;
-        let id = network.id.to_string();
-        let name = network.name.clone();
-        let isolated = isolated.unwrap_or(network.isolated);
-        self.admit(request_id, AdmissionRequest::UpdateNetwork { network: id.clone(), isolated }).await?;
-        Ok(Response::new(pb::UpdateNetworkResponse { id, name }))
+        self.handle_update_network(request).await
     }
 
     async fn remove_network(
         &self,
         request: Request<pb::RemoveNetworkRequest>,
     ) -> Reply<pb::RemoveNetworkResponse> {
-        let request_id = request_id(&request)?;
-        let network = request.into_inner().network;
-        let state = self.read_linearizable().await?;
-        if is_already_applied(&state, request_id) {
-            return Ok(Response::new(pb::RemoveNetworkResponse { id: network.clone(), name: network }));
-        }
-        let network = find_network(&state, &network).map_err(rejected)?;
-        let id = network.id.to_string();
-        let name = network.name.clone();
-        self.admit(request_id, AdmissionRequest::RemoveNetwork { network: id.clone() }).await?;
-        Ok(Response::new(pb::RemoveNetworkResponse { id, name }))
+        self.handle_remove_network(request).await
     }
 
     async fn list_networks(
         &self,
         request: Request<pb::ListNetworksRequest>,
     ) -> Reply<pb::ListNetworksResponse> {
-        let view_state = self.read_state(&request).await?;
-        let state = &view_state.state;
-        let names = request.into_inner().networks;
-        let networks = if names.is_empty() {
-            state.networks().cloned().collect()
-        } else {
-            let found = names.iter().map(|name| find_network(state, name));
-            found.collect::<Result<Vec<_>, _>>().map_err(rejected)?
-        };
-        let networks = networks.iter().map(|network| (&**network).into()).collect();
-        view_state.respond(pb::ListNetworksResponse { networks })
+        self.handle_list_networks(request).await
     }
 
     async fn add_payload(&self, request: Request<pb::AddPayloadRequest>) -> Reply<pb::AddPayloadResponse> {
@@ -628,36 +482,7 @@ impl pb::control_server::Control for Control {
         &self,
         request: Request<pb::WatchServiceRequest>,
     ) -> Reply<Stream<pb::ServiceProgress>> {
-        let cluster = self.cluster()?;
-        let state = cluster.read_linearizable().await?;
-        let request = request.into_inner();
-        let service = match find_service(&state, &request.service) {
-            Ok(service) => Some(service.id),
-            Err(Rejection::NotFound(_)) if request.removal => {
-                let id = local_name(&request.service).parse().ok();
-                id.filter(|id| self.caller.sees_everything() || state.tasks_of(*id).next().is_some())
-            }
-            Err(error) => return Err(rejected(error)),
-        };
-        let (sender, receiver) = mpsc::channel(16);
-        match service {
-            Some(service) => {
-                // Use the unfiltered state, because scheduling depends on all namespaces. The progress reports name
-                // only the service's own tasks.
-                rswarm_base::background::spawn(watch::stream_progress(
-                    cluster.unrestricted(),
-                    self.caller.clone(),
-                    service,
-                    request,
-                    sender,
-                ));
-            }
-            None => {
-                let state = pb::service_progress::State::Removed.into();
-                let _ = sender.send(Ok(pb::ServiceProgress { state, ..Default::default() })).await;
-            }
-        }
-        Ok(Response::new(stream_from_channel(receiver)))
+        self.handle_watch_service(request).await
     }
 
     async fn count_problems(
@@ -675,62 +500,15 @@ impl pb::control_server::Control for Control {
     }
 
     async fn search_logs(&self, request: Request<pb::SearchLogsRequest>) -> Reply<Stream<pb::LogLine>> {
-        let state = self.read_linearizable().await?;
-        let request = request.into_inner();
-        let authorize = |service: &str| self.authorize_object(Action::ReadLogs, service);
-        let view = self.cluster()?.unrestricted().view().clone();
-        let removed =
-            logs::removed::RemovedLogs::find(&view.state(), self.caller(), &request, &self.dialer()?).await;
-        let selection = logs::selection::Selection::resolve(&state, &request, removed, authorize)?;
-        logs::search::start(view, selection, request, self.dialer()?).await
+        self.handle_search_logs(request).await
     }
 
     async fn logs(&self, request: Request<pb::LogsRequest>) -> Reply<Stream<pb::LogLine>> {
-        let state = self.read_linearizable().await?;
-        let worker = self.is_called_by_worker().then(|| calling_node(&request)).transpose()?;
-        let request = request.into_inner();
-        let (target_name, container) = rswarm_control::model::split_container_name(&request.of);
-        let target = match find_service(&state, target_name) {
-            Ok(service) => {
-                self.authorize_object(Action::ReadLogs, &service.spec.name)?;
-                if state.tasks_of(service.id).all(|task| task.spec.find_container(container).is_err()) {
-                    service.spec.task.find_container(container).map_err(Status::not_found)?;
-                }
-                LogTarget::Service(service.id)
-            }
-            Err(Rejection::NotFound(_)) => {
-                let task = find_running_task(&state, target_name)
-                    .map_err(|_| rejected(no_such_service_or_task(&state, target_name)))?;
-                self.authorize_object(Action::ReadLogs, &task.service_name)?;
-                logs::check_worker_access(&task, worker)?;
-                task.spec.find_container(container).map_err(Status::not_found)?;
-                LogTarget::Task(task.id)
-            }
-            Err(error) => return Err(rejected(error)),
-        };
-        let dialer = self.dialer()?;
-        // The log target is already authorized, so follow the unfiltered state instead of filtering it for the caller
-        // on every change.
-        let view = self.cluster()?.unrestricted().view().clone();
-        let (sender, receiver) = mpsc::channel(256);
-        let selection = LogSelection { target, worker };
-        rswarm_base::background::spawn(logs::collect(view, selection, request, dialer, sender));
-        Ok(Response::new(stream_from_channel(receiver)))
+        self.handle_logs(request).await
     }
 
     async fn leave(&self, request: Request<pb::LeaveClusterRequest>) -> Reply<pb::LeaveClusterResponse> {
-        let request_id = request_id(&request)?;
-        let pb::LeaveClusterRequest { node, force, keep_volumes } = request.into_inner();
-        let node = node
-            .parse()
-            .map_err(|error| Status::invalid_argument(format!("invalid node `{node}`: {error}")))?;
-        let before = self.cluster()?.state();
-        let (_, after) = self
-            .admit(request_id, with_keep_volumes(keep_volumes, AdmissionRequest::Leave { node, force }))
-            .await?;
-        Ok(Response::new(pb::LeaveClusterResponse {
-            warnings: volumes::data_loss_warnings(&before, &after, node),
-        }))
+        self.handle_leave(request).await
     }
 
     async fn list_cluster_volumes(

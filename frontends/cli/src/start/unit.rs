@@ -29,7 +29,10 @@ pub fn enable_for_running_daemon(err: &mut dyn Write) -> Result<()> {
     if read_unit_property("ActiveState")? != "active" {
         let warning =
             "Warning: the daemon was not started by rswarm.service, so it may not start after a reboot";
-        return Ok(writeln!(err, "{warning}; see \"Daemon\" in docs/install.md")?);
+        return Ok(writeln!(
+            err,
+            "{warning}; see \"Start the daemon and containers on boot\" in docs/install.md"
+        )?);
     }
     enable_unit().map(drop)
 }
