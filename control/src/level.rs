@@ -130,6 +130,8 @@ pub const WRITE_THROUGH: u32 = 8;
 /// The feature level from which nodes resolve what Kubernetes resolves when a pod starts, give a pod one address, report
 /// the memory of autoscaled tasks, and answer for names with fixed addresses.
 pub const POD_RUNTIME: u32 = 8;
+/// The feature level from which a node reports a damaged backup repository by a status code.
+pub const DAMAGE_CODE: u32 = 8;
 /// Further OIDC clients, and a configured device endpoint or redirect URI.
 pub const OIDC_CLIENTS: u32 = 8;
 /// A certificate records the challenge that has obtained it.

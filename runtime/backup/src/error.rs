@@ -17,8 +17,8 @@ pub enum Error {
     /// No key matches the password.
     #[error("wrong password: set RESTIC_PASSWORD to the password that the repository was created with")]
     WrongPassword,
-    /// Stored data is missing or invalid.
-    #[error("{prefix}: {0}; examine it with `restic check`, or use another destination", prefix = Self::DAMAGED)]
+    /// Stored data is missing or invalid. Managers of 0.2.0 recognize this error by its first four words.
+    #[error("the repository is damaged: {0}; examine it with `restic check`, or use another destination")]
     Damaged(String),
     /// The repository's format version is not 2.
     #[error("the repository has format version {0}, but only version 2 is supported; see `restic migrate`")]
@@ -46,9 +46,6 @@ pub enum Error {
 }
 
 impl Error {
-    /// The message prefix of [`Self::Damaged`], used to recognize that error when it comes from another process.
-    pub const DAMAGED: &str = "the repository is damaged";
-
     /// Whether the destination is out of space or over its quota.
     pub fn is_full(&self) -> bool {
         matches!(self.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)

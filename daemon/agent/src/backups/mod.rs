@@ -11,7 +11,7 @@ mod space;
 use super::session::Outbox;
 use handle::RunHandle;
 use record::RunRecord;
-use rswarm_base::backups::Access;
+use rswarm_base::backups::{Access, DamagedRepository};
 use rswarm_base::rpc::{Reply, Stream, stream_from_channel};
 use rswarm_containers::executor::Executor;
 use rswarm_containers::volume::VolumeStore;
@@ -26,7 +26,7 @@ use std::time::Duration;
 use tokio::sync::{OnceCell, OwnedMutexGuard, Semaphore, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-use tonic::{Request, Response, Status};
+use tonic::{Code, Request, Response, Status};
 
 const REPORT_INTERVAL: Duration = Duration::from_millis(250);
 /// How many backups a node runs at once. Each can need disk space for a copy of its volume.
@@ -146,7 +146,9 @@ impl pb::backup_agent_server::BackupAgent for BackupService {
         let (sink, responses) = mpsc::channel(1);
         self.spawn(async move {
             if let Err(error) = download::download_as_stale(&shared.host, request, &sink).await {
-                let _ = sink.send(Err(Status::failed_precondition(describe(&error)))).await;
+                let code =
+                    if error.is::<DamagedRepository>() { Code::DataLoss } else { Code::FailedPrecondition };
+                let _ = sink.send(Err(Status::new(code, describe(&error)))).await;
             }
         });
         Ok(Response::new(stream_from_channel(responses)))

@@ -2,7 +2,7 @@
 
 use super::files;
 use super::protocol::{
-    self, CANCEL_GRACE, COMMAND, Frame, Job, Operation, Outcome, Output, S3Settings, Snapshot,
+    self, CANCEL_GRACE, COMMAND, Failure, Frame, Job, Operation, Outcome, Output, S3Settings, Snapshot,
 };
 use crate::sandbox::{RESOLVER_FILES, apply_seccomp_with, isolate_process, network_rules};
 use crate::volume_wire;
@@ -34,10 +34,18 @@ static IS_CANCELED: AtomicBool = AtomicBool::new(false);
 pub fn dispatch() -> Option<ExitCode> {
     std::env::args_os().nth(1).filter(|first| first == COMMAND)?;
     let reported = io::stdin().as_fd().try_clone_to_owned().map(UnixStream::from).and_then(|daemon| {
-        let outcome: Outcome = perform_job(&daemon).map_err(|error| format!("{error:#}"));
+        let outcome: Outcome = perform_job(&daemon).map_err(|error| to_failure(&error));
         protocol::send(&daemon, &Frame::from_value(&outcome)?)
     });
     Some(if reported.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+fn to_failure(error: &anyhow::Error) -> Failure {
+    let message = format!("{error:#}");
+    match error.downcast_ref() {
+        Some(rswarm_backup::Error::Damaged(_)) => Failure::DamagedRepository(message),
+        _ => Failure::Other(message),
+    }
 }
 
 fn perform_job(daemon: &UnixStream) -> Result<Output> {

@@ -11,4 +11,5 @@ pub mod resolve;
 pub mod store;
 mod store_client;
 
+pub use process::DamagedRepository;
 pub use repository::{Access, NewSnapshot, Progress, Repository};

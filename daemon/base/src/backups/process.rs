@@ -1,6 +1,6 @@
 //! Starts and supervises a backup process, and exchanges the files of a snapshot with it.
 
-use super::protocol::{self, CANCEL_GRACE, COMMAND, Frame, Job, Outcome, Output};
+use super::protocol::{self, CANCEL_GRACE, COMMAND, Failure, Frame, Job, Outcome, Output};
 use super::store_client::StoreClient;
 use crate::sandbox::{self, inherited_variables};
 use crate::{background, volume_wire};
@@ -76,8 +76,16 @@ pub(super) async fn run_job(
     let outcome = outcome?.with_context(|| {
         format!("the backup process exited unexpectedly ({status}): check the node's free memory and its daemon's log")
     })?;
-    outcome.map_err(|error| sanitized_error(&error))
+    outcome.map_err(|failure| match failure {
+        Failure::DamagedRepository(text) => DamagedRepository(sanitized_error(&text).to_string()).into(),
+        Failure::Other(text) => sanitized_error(&text),
+    })
 }
+
+/// The error of a job that has found stored data missing or invalid.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct DamagedRepository(String);
 
 /// Builds an error from untrusted text, which is truncated and escaped for the terminal.
 pub(super) fn sanitized_error(text: &str) -> anyhow::Error {

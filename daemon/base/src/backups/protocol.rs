@@ -50,7 +50,14 @@ pub(super) enum Operation {
     Download { id: String },
 }
 
-pub(super) type Outcome = Result<Output, String>;
+pub(super) type Outcome = Result<Output, Failure>;
+
+/// Why a job has failed. The texts are untrusted.
+#[derive(Serialize, Deserialize)]
+pub(super) enum Failure {
+    DamagedRepository(String),
+    Other(String),
+}
 
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct Output {

@@ -5,6 +5,7 @@ use crate::api::control::Control;
 use rswarm_base::backups::store;
 use rswarm_base::rpc::dial::Purpose;
 use rswarm_control::admission::{BackupAction, Request, VolumeAction};
+use rswarm_control::level;
 use rswarm_control::model::{CopyLocation, Node};
 use rswarm_control::state::State;
 use rswarm_manager::cluster::Cluster;
@@ -12,7 +13,7 @@ use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::backup_agent_client::BackupAgentClient;
 use std::time::Duration;
 use tokio::time::timeout;
-use tonic::Status;
+use tonic::{Code, Status};
 
 /// How long a node may take to report its progress, or the finished copy.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(300);
@@ -48,7 +49,7 @@ pub async fn download(
         BackupAgentClient::new(channel).download_volume_backup(request).await.map_err(failed)?.into_inner();
     let generation = loop {
         let status = timeout(REPORT_TIMEOUT, statuses.message()).await.map_err(|_| interrupted())?;
-        if status.as_ref().is_err_and(|error| error.message().contains(rswarm_backup::Error::DAMAGED)) {
+        if status.as_ref().is_err_and(|error| reports_damage(node, error)) {
             record_repository_problem(
                 control,
                 &snapshot.volume,
@@ -75,6 +76,13 @@ pub async fn download(
     }
     let action = VolumeAction::Adopt { node: node.id.to_string(), generation: Some(generation) };
     Ok(Request::ChangeVolume { name: target.to_owned(), action })
+}
+
+fn reports_damage(node: &Node, error: &Status) -> bool {
+    if level::reported_by_node(&node.description) < level::DAMAGE_CODE {
+        return error.message().contains("the repository is damaged");
+    }
+    error.code() == Code::DataLoss
 }
 
 /// Records that a backup repository is damaged or has lost its snapshots, for `rswarm status` and the next backup.
