@@ -216,6 +216,28 @@ fn a_full_destination_and_wrong_credentials_damage_no_other_backup() {
 }
 
 #[test]
+fn a_restore_that_finds_damage_shows_in_the_status() {
+    let Some(sandbox) = Sandbox::open() else { return };
+    let nodes = cluster(&sandbox, 1, 1);
+    let [manager, home] = &nodes[..] else { panic!("two nodes") };
+    let data = start_writer(manager, home, manager);
+    write_random(&data.join("large"), 2 << 20);
+    run(manager, "volume backup run data").success();
+    assert!(!run(manager, "status").out.contains("damaged"));
+
+    let packs =
+        Command::new("find").arg(&manager.state).args(["-path", "*/data/??/*", "-size", "+1M"]).output();
+    let packs = String::from_utf8(packs.expect("find runs").stdout).expect("paths");
+    let pack = packs.lines().next().expect("a pack with the large file");
+    let pack = File::options().write(true).open(pack).expect("it can be written");
+    pack.write_all_at(&[0; 64], 512 << 10).expect("it is overwritten");
+
+    let restore = format!("volume restore data latest --as copy --to {}", home.node_id());
+    run(manager, &restore).rejected(1, &["the repository is damaged"]);
+    manager.until("the damage is reported", |node| run(node, "status").out.contains("were damaged"));
+}
+
+#[test]
 fn a_new_leader_follows_a_running_backup() {
     let Some(sandbox) = Sandbox::open() else { return };
     let mut nodes = cluster(&sandbox, 3, 1);
