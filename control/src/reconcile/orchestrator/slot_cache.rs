@@ -210,8 +210,9 @@ impl CachedService {
                 }
                 None => {}
             }
-            if let (Some(settled), Some(task)) = (&mut self.settled_slots, new.or(old)) {
-                settled.changed_slots.insert(task.slot);
+            if let Some(settled) = &mut self.settled_slots {
+                // After a stale plan, the next one can give the same ID to a task of another slot.
+                settled.changed_slots.extend(old.into_iter().chain(new).map(|task| task.slot));
             }
         }
         self.tasks = now;

@@ -26,7 +26,7 @@ impl ChangedVolumes {
         let mut services =
             BTreeSet::from_iter(changed_keys(before.service_map(), after.service_map()).copied());
         let tasks = before.all_tasks().diff(after.all_tasks()).map(before_and_after);
-        services.extend(tasks.filter_map(|(old, new)| Some(old.or(new)?.service)));
+        services.extend(tasks.flat_map(|(old, new)| old.into_iter().chain(new)).map(|task| task.service));
 
         let mut users = BTreeSet::new();
         users.extend(
