@@ -1,5 +1,6 @@
 use super::*;
 use crate::model::{Mount, NodeStatus, OnNodeLoss, ServiceSpec, VolumeSpec};
+use crate::state::NewTask;
 use crate::testing::{Testbed, spec, with_task};
 
 fn report_volumes(testbed: &mut Testbed, node: NodeId, names: &[&str]) -> bool {
@@ -154,4 +155,27 @@ fn the_volume_of_any_slot_is_reserved() {
     {
         assert_eq!(is_reserved(&testbed.state, name), expected, "{name}");
     }
+}
+
+#[test]
+fn a_task_id_that_a_stale_plan_gave_to_another_service_concerns_the_volumes_of_both() {
+    let mut testbed = Testbed::new();
+    testbed.upgrade();
+    let db = testbed.service(mounting("db", 1, "rows"));
+    let queue = testbed.service(mounting("queue", 1, "jobs"));
+    let without_tasks = testbed.state.clone();
+    let first_task = testbed.tick().changes.into_iter().find_map(|change| match change {
+        Change::CreateTask(task) => Some(task),
+        _ => None,
+    });
+    let first_task = first_task.expect("both services lack a task");
+
+    let [planned, committed] = [db, queue].map(|service| {
+        testbed.state = without_tasks.clone();
+        let task = NewTask { service, ..first_task.clone() };
+        testbed.commit(vec![Change::CreateTask(task)]).expect("its number is unused");
+        testbed.state.clone()
+    });
+    let both = BTreeSet::from(["jobs".into(), "rows".into()]);
+    assert_eq!(ChangedVolumes::between(&planned, &committed), ChangedVolumes::Around(both));
 }
