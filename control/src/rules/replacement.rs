@@ -31,6 +31,16 @@ pub(crate) fn staying_predecessor<'a>(state: &'a State, new: &Task) -> Option<&'
         .find(|old| !state.is_lost(old) && stays_until_prepared(state, service, old))
 }
 
+/// Whether `new` is to start beside a task that still holds its slot, as in a start-first update.
+pub(crate) fn is_surge(state: &State, new: &Task) -> bool {
+    let starts_first =
+        |service: &Arc<Service>| service.active_update_config().order == UpdateOrder::StartFirst;
+    let holds_slot =
+        |old: &Arc<Task>| old.node.is_some() && old.is_live() && old.is_wanted() && !state.is_lost(old);
+    state.service(new.service).is_some_and(starts_first)
+        && state.tasks_in_slot(new.service, new.slot).any(holds_slot)
+}
+
 fn needs_other_image(old: &TaskSpec, new: &TaskSpec) -> bool {
     new.containers.iter().any(|container| {
         old.containers

@@ -23,7 +23,7 @@ use crate::ids::ServiceId;
 use crate::model::{AffinityRule, NodeStatus, Task, TaskSpec};
 use crate::reconcile::plan::PlanBuilder;
 use crate::reconcile::plan::ReachableNodes;
-use crate::rules::replacement::staying_predecessor;
+use crate::rules::replacement::{is_surge, staying_predecessor};
 use crate::state::{Change, State};
 use crate::time::Timestamp;
 pub(crate) use bound_nodes::{VolumeAffinity, is_stranded, satisfies_constraints, volume_affinities};
@@ -172,11 +172,26 @@ fn pending_tasks_of(state: &State, services: &BTreeSet<ServiceId>) -> Vec<Arc<Ta
     services.iter().flat_map(|service| state.pending_tasks_of(*service)).cloned().collect()
 }
 
-/// Sorts tasks into the order in which they are placed.
+/// Sorts tasks into the order in which they are placed: by priority, and then by age. A service fills its empty slots
+/// before it places a [surge task](is_surge), which could take the room that an old task has given up for its successor.
 fn sort_by_precedence(state: &State, tasks: &mut [Arc<Task>]) {
+    let mut surge_tasks = BTreeSet::new();
+    let mut first_surges = BTreeMap::new();
+    for task in tasks.iter().filter(|task| is_surge(state, task)) {
+        surge_tasks.insert(task.id);
+        let first = first_surges.entry(task.service).or_insert(task.meta.number);
+        *first = task.meta.number.min(*first);
+    }
+
     tasks.sort_by_cached_key(|task| {
         let priority = scheduling_of(state, task).priority;
-        (task.status.nominated_node.is_none(), Reverse(priority), task.meta.number)
+        let number = task.meta.number;
+        let is_surge = surge_tasks.contains(&task.id);
+        let turn = match first_surges.get(&task.service) {
+            Some(first_surge) if !is_surge => number.min(*first_surge),
+            _ => number,
+        };
+        (task.status.nominated_node.is_none(), Reverse(priority), turn, is_surge, number)
     });
 }
 

@@ -6,7 +6,7 @@ use crate::model::{Availability, Observed, Task, UpdateOrder};
 use crate::reconcile::orchestrator::data;
 use crate::reconcile::plan::PlanBuilder;
 use crate::reconcile::scheduler::{self, NodeSet};
-use crate::rules::replacement::staying_predecessor;
+use crate::rules::replacement::{is_surge, staying_predecessor};
 use crate::rules::volume_use;
 use crate::state::{Change, State};
 use std::collections::{BTreeMap, BTreeSet};
@@ -79,8 +79,10 @@ fn unblock_start_first_updates(builder: &mut PlanBuilder, rejected: &[Arc<Task>]
         } else if stop_for_other_slot.is_none() {
             // The freed capacity could instead go to another slot of this service, which has been waiting longer
             // because its node is offline.
-            let mut waiting =
-                builder.state().pending_tasks_of(old.service).filter(|task| !task.note.is_empty());
+            let state = builder.state();
+            let mut waiting = state
+                .pending_tasks_of(old.service)
+                .filter(|task| !task.note.is_empty() && !is_surge(state, task));
             stop_for_other_slot = waiting.any(|task| is_placed(&trial, task)).then_some(old);
         }
     }
