@@ -6,6 +6,7 @@
 
 pub mod archive;
 mod scanner;
+mod writeback;
 mod writer;
 
 pub use rswarm_system::tree_usage::{Usage, find_file_open_for_writing, measure_tree};

@@ -1,11 +1,12 @@
 //! The receiving side of a volume sync: applies changes to a directory tree to which it has exclusive access.
 
+use super::writeback::Writeback;
 use super::{Change, Entry, XATTR_MAX, error_with_path, is_portable_xattr};
 use crate::volume::copy::{directory_flags, open_directory};
 use rustix::fs::{
     AtFlags, FallocateFlags, FileType, Gid, Mode, OFlags, ResolveFlags, Timespec, Timestamps, UTIME_OMIT,
     Uid, XattrFlags, chmodat, chownat, fallocate, fchmod, fchown, flistxattr, fremovexattr, fsetxattr,
-    futimens, linkat, mkdirat, mknodat, openat, openat2, statat, symlinkat, syncfs, unlinkat, utimensat,
+    futimens, linkat, mkdirat, mknodat, openat, openat2, statat, symlinkat, unlinkat, utimensat,
 };
 use rustix::io::Errno;
 use std::ffi::OsStr;
@@ -17,9 +18,6 @@ use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::sync::Arc;
 
-/// Writeback starts after each chunk of this size, so that the final sync of a large file is short.
-const WRITEBACK_BYTES: u64 = 8 << 20;
-
 /// Applies the changes from a [`Scanner`](super::Scanner), which may be untrusted.
 pub struct Writer {
     root: Arc<OwnedFd>,
@@ -30,7 +28,8 @@ pub struct Writer {
     /// The directories whose metadata is applied at the end of the round, once their contents are complete.
     pending_directories: Vec<Entry>,
     xattr_name_buffer: Vec<u8>,
-    is_durable: bool,
+    /// `None` if the tree need not survive a crash.
+    writeback: Option<Writeback>,
 }
 
 impl Writer {
@@ -44,14 +43,14 @@ impl Writer {
             file: None,
             pending_directories: Vec::new(),
             xattr_name_buffer: names,
-            is_durable: true,
+            writeback: Some(Writeback::default()),
         })
     }
 
     /// Disables syncing to disk, for a tree that need not survive a crash.
     #[must_use]
     pub fn without_sync(self) -> Self {
-        Self { is_durable: false, ..self }
+        Self { writeback: None, ..self }
     }
 
     /// Applies one change.
@@ -65,9 +64,8 @@ impl Writer {
             Change::Data { offset, bytes } => {
                 let (file, entry) = self.file_for_range(offset, bytes.len() as u64)?;
                 file.write_all_at(&bytes, offset).map_err(|error| error_with_path(&entry.path, error))?;
-                let end = offset + bytes.len() as u64;
-                if self.is_durable && end >= WRITEBACK_BYTES && end.is_multiple_of(WRITEBACK_BYTES) {
-                    start_writeback(file, end - WRITEBACK_BYTES);
+                if let (Some(writeback), Some((file, _))) = (&mut self.writeback, &self.file) {
+                    writeback.after_write(file, bytes.len() as u64)?;
                 }
                 Ok(())
             }
@@ -103,7 +101,7 @@ impl Writer {
                 .and_then(|opened| self.set_metadata(&opened, &entry))
                 .map_err(|error| error_with_path(&entry.path, error))?;
         }
-        if self.is_durable { Ok(syncfs(&*self.root)?) } else { Ok(()) }
+        self.writeback.as_mut().map_or(Ok(()), |writeback| writeback.sync_all(&*self.root))
     }
 
     fn create(&mut self, entry: Entry) -> io::Result<()> {
@@ -169,7 +167,8 @@ impl Writer {
 
     fn close_file(&mut self) -> io::Result<()> {
         let Some((file, entry)) = self.file.take() else { return Ok(()) };
-        self.set_metadata(&file, &entry).map_err(|error| error_with_path(&entry.path, error))
+        self.set_metadata(&file, &entry).map_err(|error| error_with_path(&entry.path, error))?;
+        self.writeback.as_mut().map_or(Ok(()), |writeback| writeback.after_file(&*self.root))
     }
 
     /// Sets owner, attributes, mode and time, in an order in which no step undoes another.
@@ -234,14 +233,6 @@ impl Writer {
         self.cached_parent = Some((path.to_vec(), directory.clone()));
         Ok(directory)
     }
-}
-
-/// Starts asynchronous writeback. Errors are ignored here, since the sync at the end of the round reports them.
-fn start_writeback(file: &File, offset: u64) {
-    let offset = offset.cast_signed();
-    let length = WRITEBACK_BYTES.cast_signed();
-    // SAFETY: the call takes no pointers, and the descriptor is open.
-    unsafe { nix::libc::sync_file_range(file.as_raw_fd(), offset, length, nix::libc::SYNC_FILE_RANGE_WRITE) };
 }
 
 /// Splits a path into its parent directory and file name. Rejects paths that could escape the tree.
