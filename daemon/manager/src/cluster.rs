@@ -150,7 +150,10 @@ impl From<WriteError> for Status {
     fn from(error: WriteError) -> Self {
         match error {
             WriteError::Rejected(rejected) => rejection_status(&rejected),
-            WriteError::Propose(ProposeError::NotLeader { .. } | ProposeError::Unavailable) => {
+            WriteError::Propose(ProposeError::NotLeader { leader: Some(_) }) => {
+                Status::unavailable("the leader has just changed, try again")
+            }
+            WriteError::Propose(ProposeError::NotLeader { leader: None } | ProposeError::Unavailable) => {
                 Status::unavailable(NO_QUORUM)
             }
             WriteError::Propose(ProposeError::Full(full)) => {

@@ -4,16 +4,10 @@ use std::fs;
 use std::time::{Duration, Instant};
 
 use crate::sandbox::{Node, Sandbox};
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
+use nix::sys::signal::Signal;
 
 /// More than twice the default election timeout.
 const LEADER_PAUSE: Duration = Duration::from_millis(900);
-
-fn signal(node: &Node<'_>, signal: Signal) {
-    let id = node.child.as_ref().expect("a daemon").id();
-    kill(Pid::from_raw(id.try_into().expect("a process id")), signal).expect("the process is running");
-}
 
 fn term(node: &Node<'_>) -> String {
     node.rswarm(&["status", "--format", "{{.LeaderID}} {{.Term}}"]).success()
@@ -36,18 +30,18 @@ fn patient_managers_keep_a_paused_leader_and_replace_a_killed_one() {
     assert!(before.starts_with(&nodes[0].node_id()), "the bootstrap node leads: {before}");
 
     let started_at = Instant::now();
-    signal(&nodes[0], Signal::SIGSTOP);
+    nodes[0].signal(Signal::SIGSTOP);
     while started_at.elapsed() < LEADER_PAUSE {
         // The status command reads only the state of this manager.
         assert_eq!(term(&nodes[2]), before, "after {:?}", started_at.elapsed());
     }
-    signal(&nodes[0], Signal::SIGCONT);
+    nodes[0].signal(Signal::SIGCONT);
     nodes[1]
         .rswarm(&["service", "create", "--detach", "--name", "first", "--replicas", "0", "rswarm/demo"])
         .success();
     assert_eq!(term(&nodes[1]), before, "nobody called for an election");
 
-    signal(&nodes[0], Signal::SIGKILL);
+    nodes[0].signal(Signal::SIGKILL);
     let started_at = Instant::now();
     nodes[1]
         .rswarm(&["service", "create", "--detach", "--name", "second", "--replicas", "0", "rswarm/demo"])

@@ -4,6 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use crate::sandbox::{CommandOutput, Node, Sandbox, cluster};
+use nix::sys::signal::Signal;
 
 fn run(node: &Node<'_>, line: &str) -> CommandOutput {
     node.rswarm(&line.split_whitespace().collect::<Vec<_>>())
@@ -132,4 +133,34 @@ fn a_verification_records_its_result_and_leaves_nothing_behind() {
     assert!(verified.contains("Client:") && verified.contains("Verified data"), "{verified}");
     assert!(!run(first, "status").out.contains("--timeout"));
     assert_eq!((objects(), task_root(first)), before);
+}
+
+#[test]
+fn a_verification_starts_again_when_the_leader_changes() {
+    let Some(sandbox) = Sandbox::open() else { return };
+    let nodes = cluster(&sandbox, 3, 1);
+    let (worker, managers) = nodes.split_last().expect("four nodes");
+    let leader_id = |node: &Node<'_>| run(node, "status --format {{.LeaderID}}").out.trim().to_owned();
+    let first_leader = leader_id(&managers[0]);
+    let leader = managers.iter().find(|node| node.node_id() == first_leader).expect("a leader");
+    let other = managers.iter().find(|node| node.node_id() != first_leader).expect("a follower");
+    create(other, worker, &["data"], "--health-http /healthz:80 --health-interval 200ms");
+    write(worker, "data", "saved");
+    back_up(other, "data");
+
+    std::thread::scope(|scope| {
+        // This command never exits, so each attempt lasts until its timeout.
+        let verification =
+            scope.spawn(|| run(other, "volume backup verify data --timeout 8s -- /rswarm bench-stamp /data"));
+        other.until("the verification's container runs", |node| {
+            run(node, "service ls --format {{.Replicas}}").out.matches("1/1").count() == 2
+        });
+        leader.signal(Signal::SIGSTOP);
+        other.until("another manager leads", |node| ![&first_leader[..], ""].contains(&&leader_id(node)[..]));
+        leader.signal(Signal::SIGCONT);
+
+        let output = verification.join().expect("no panic");
+        output.rejected(1, &["starting the verification again", "failed verification", "--timeout"]);
+    });
+    assert!(run(other, "status").out.contains("--timeout"), "the result is recorded");
 }

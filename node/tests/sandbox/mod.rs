@@ -252,6 +252,12 @@ impl Node<'_> {
         assert!(child.wait().expect("the child process exists").success(), "{}", self.log());
     }
 
+    /// Sends a signal to the daemon.
+    pub fn signal(&self, signal: Signal) {
+        let id = self.child.as_ref().expect("a daemon").id();
+        kill(Pid::from_raw(id.try_into().expect("a process id")), signal).expect("the process is running");
+    }
+
     /// Runs the command against this node.
     pub fn rswarm(&self, args: &[&str]) -> CommandOutput {
         self.rswarm_with(args, &[])

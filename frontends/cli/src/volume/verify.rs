@@ -3,11 +3,15 @@
 use super::restore::describe_snapshot;
 use crate::backup_source::SourceOptions;
 use crate::output::units::parse_duration;
-use crate::{Context, Failure, IntoMessage, failure_from_status, pb};
+use crate::{Client, Context, Failure, IntoMessage, failure_from_status, pb};
 use anyhow::{Context as _, Result};
 use pb::verify_volume_event::{Done, What};
 use std::io::Write as _;
 use std::time::Duration;
+use tonic::{Code, Status};
+
+/// A verification runs on the leader, and ends with its leadership. It changes no data, so it can start again.
+const ATTEMPTS_MAX: usize = 3;
 
 /// Restore a backup beside the running service, and run the service's health check on it
 ///
@@ -62,23 +66,43 @@ impl Verify {
             command: self.command,
             timeout_ns: u64::try_from(self.timeout.unwrap_or_default().as_nanos()).unwrap_or(u64::MAX),
         };
-        let mut events = client.backups.verify_volume_backup(request).await.into_message()?;
-        let mut progress = cx.new_progress();
-        loop {
-            let event = events.message().await;
-            if !matches!(event, Ok(Some(pb::VerifyVolumeEvent { what: Some(What::Progress(_)) }))) {
-                progress.clear(&mut cx.err)?;
+        for _ in 1..ATTEMPTS_MAX {
+            match follow(cx, &mut client, &request).await? {
+                Err(status) if status.code() == Code::Unavailable => {
+                    cx.print_warnings(&[
+                        "the leader was interrupted; starting the verification again".into()
+                    ])?;
+                }
+                result => return result.map_err(|status| failure_from_status(&status).into()),
             }
-            match event
-                .map_err(|status| failure_from_status(&status))?
-                .context("the leader has stopped before completing the verification")?
-                .what
-            {
-                Some(What::Progress(step)) => progress.show_backup(&mut cx.err, &self.volume, &step)?,
-                Some(What::Warning(warning)) => cx.print_warnings(&[warning])?,
-                Some(What::Done(done)) => return Ok(done),
-                None => {}
-            }
+        }
+        let result = follow(cx, &mut client, &request).await?;
+        result.map_err(|status| failure_from_status(&status).into())
+    }
+}
+
+/// Starts a verification and shows its progress. The inner error is the status with which it broke off.
+async fn follow(
+    cx: &mut Context,
+    client: &mut Client,
+    request: &pb::VerifyVolumeBackupRequest,
+) -> Result<Result<Done, Status>> {
+    let mut events = client.backups.verify_volume_backup(request.clone()).await.into_message()?;
+    let mut progress = cx.new_progress();
+    loop {
+        let event = events.message().await;
+        if !matches!(event, Ok(Some(pb::VerifyVolumeEvent { what: Some(What::Progress(_)) }))) {
+            progress.clear(&mut cx.err)?;
+        }
+        let event = match event {
+            Ok(event) => event.context("the leader has stopped before completing the verification")?,
+            Err(status) => return Ok(Err(status)),
+        };
+        match event.what {
+            Some(What::Progress(step)) => progress.show_backup(&mut cx.err, &request.volume, &step)?,
+            Some(What::Warning(warning)) => cx.print_warnings(&[warning])?,
+            Some(What::Done(done)) => return Ok(Ok(done)),
+            None => {}
         }
     }
 }
