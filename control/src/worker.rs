@@ -6,7 +6,7 @@
 
 mod local_task;
 
-use crate::dispatch::assignment::{AssignedTask, Assignment};
+use crate::dispatch::assignment::{AssignedTask, AssignedTasks, Assignment};
 use crate::dispatch::shutdown::DEFAULT_GRACE_PERIOD;
 use crate::ids::{NodeId, PayloadId, TaskId};
 use crate::model::{Desired, Health, Observed, TaskResources, TaskSpec};
@@ -28,7 +28,7 @@ pub struct Worker {
     node: NodeId,
     generation: u64,
     /// The assigned tasks. `None` before the first assignment arrives: nothing is stopped until then.
-    assigned_tasks: Option<BTreeMap<TaskId, AssignedTask>>,
+    assigned_tasks: Option<AssignedTasks>,
     local_tasks: BTreeMap<TaskId, LocalTask>,
     lease: Lease,
     /// Set once the machine is shutting down.
@@ -250,13 +250,14 @@ impl Worker {
         for (task, local_task) in
             self.local_tasks.iter_mut().filter(|(_, local_task)| local_task.slot_spec.is_none())
         {
-            local_task.slot_spec = assignment.tasks.get(task).map(volume_exclusion::SlotSpec::from_task);
+            local_task.slot_spec =
+                assignment.tasks.get(task).map(|task| volume_exclusion::SlotSpec::from_task(task));
         }
         let mut effects = ActionQueue { generation: &mut self.generation, list: Vec::new() };
         for task in tasks {
             let assigned = assignment.tasks.get(&task);
             let is_new =
-                assigned.is_some_and(AssignedTask::is_wanted) && !self.local_tasks.contains_key(&task);
+                assigned.is_some_and(|task| task.is_wanted()) && !self.local_tasks.contains_key(&task);
             if is_new && self.shutdown.is_some() {
                 continue;
             }
@@ -345,7 +346,7 @@ impl Worker {
             if assigned.is_some_and(|assigned| assigned.spec.is_fenced()) && !local_task.is_fenced {
                 local_task.pending_request = PendingRequest::Stop;
                 local_task.is_fenced = true;
-                let grace = grace_period(assigned).min(LEASE_GRACE);
+                let grace = grace_period(assigned.map(AsRef::as_ref)).min(LEASE_GRACE);
                 let delay = Duration::ZERO;
                 local_task.grace_period = grace;
                 effects.push(Action::Stop { task: *task, grace, delay });
@@ -382,7 +383,7 @@ impl Worker {
 
     /// A task's assignment, if it has one.
     pub fn assigned_task(&self, task: TaskId) -> Option<&AssignedTask> {
-        self.assigned_tasks.as_ref()?.get(&task)
+        self.assigned_tasks.as_ref()?.get(&task).map(AsRef::as_ref)
     }
 }
 
@@ -402,12 +403,12 @@ impl ActionQueue<'_> {
 fn advance_task(
     node: NodeId,
     lease: Lease,
-    tasks: &BTreeMap<TaskId, AssignedTask>,
+    tasks: &AssignedTasks,
     local_tasks: &mut BTreeMap<TaskId, LocalTask>,
     id: TaskId,
     effects: &mut ActionQueue<'_>,
 ) {
-    let assigned = tasks.get(&id);
+    let assigned = tasks.get(&id).map(AsRef::as_ref);
     let wanted_task = assigned.filter(|task| task.is_wanted());
     let must_wait =
         wanted_task.is_some_and(|task| volume_exclusion::must_wait_for_writer(task, tasks, local_tasks));

@@ -24,7 +24,7 @@ use std::sync::Arc;
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Assignment {
     /// Tasks by id. Stopped tasks stay listed while they are in the task history, so that the node keeps their logs.
-    pub tasks: BTreeMap<TaskId, AssignedTask>,
+    pub tasks: AssignedTasks,
     /// The networks used by this node's live tasks, plus the networks on which the node's gateway has an address.
     pub networks: BTreeMap<NetworkId, Arc<Network>>,
     /// The payloads that this node's live tasks need: secrets, configs and registry credentials. The session sends
@@ -43,6 +43,9 @@ pub struct Assignment {
     /// The autoscaled services with live tasks on the node, which reports their CPU usage.
     pub autoscaled: BTreeSet<ServiceId>,
 }
+
+/// A node's tasks. They are stored outside the map, whose half-empty nodes would double their size on the leader.
+pub type AssignedTasks = BTreeMap<TaskId, Arc<AssignedTask>>;
 
 /// What gateways need besides the directory: the secrets and configs that routes use, by name, and the webhooks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -386,7 +389,7 @@ impl Assignment {
             self.volumes.remove(&name);
         }
         self.volumes.extend(difference.volumes.into_iter().map(|volume| (volume.name.clone(), volume)));
-        self.tasks.extend(difference.tasks.into_iter().map(|task| (task.id, task)));
+        self.tasks.extend(difference.tasks.into_iter().map(|task| (task.id, Arc::new(task))));
         self.networks.extend(difference.networks.into_iter().map(|network| (network.id, network)));
     }
 }

@@ -114,7 +114,7 @@ mod tests {
     fn nothing_starts_or_returns_to_load_balancing_during_a_shutdown() {
         let mut worker = shutting_down();
         let mut assignment = web_and_db(Desired::Running);
-        assignment.tasks.insert(TaskId(3), task(3, Desired::Running));
+        assignment.tasks.insert(TaskId(3), task(3, Desired::Running).into());
         assert_eq!(worker.set_assignment(&assignment), []);
         assert_eq!(worker.handle_observation(TaskId(1), Observation::Ready), []);
     }

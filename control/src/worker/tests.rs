@@ -30,7 +30,7 @@ pub(super) fn task(id: u64, desired: Desired) -> AssignedTask {
 }
 
 pub(super) fn assigned(tasks: impl IntoIterator<Item = AssignedTask>) -> Assignment {
-    let tasks = tasks.into_iter().map(|task| (task.id, task)).collect();
+    let tasks = tasks.into_iter().map(|task| (task.id, task.into())).collect();
     Assignment { tasks, ..Assignment::default() }
 }
 
@@ -282,7 +282,7 @@ fn new_versions_of_files_are_sent_to_running_tasks() {
     };
     let mut worker = fresh();
     worker.set_assignment(&assigned(
-        with(1).tasks.into_values().map(|task| AssignedTask { was_started: false, ..task }),
+        with(1).tasks.into_values().map(|task| AssignedTask { was_started: false, ..(*task).clone() }),
     ));
     worker.handle_observation(T1, Observation::Prepared);
     check(worker.handle_observation(T1, Observation::Running { pid: 7 }), expect!["report 1 running"]);

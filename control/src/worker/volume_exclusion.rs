@@ -2,7 +2,7 @@
 //! managers may have orphaned a task that is still running here, or may run a version without this check.
 
 use super::{ActionQueue, Lease, LocalTask, PendingRequest, advance_task};
-use crate::dispatch::assignment::AssignedTask;
+use crate::dispatch::assignment::{AssignedTask, AssignedTasks};
 use crate::ids::{NodeId, TaskId};
 use crate::model::{Mount, Observed, Slot};
 use crate::rules::template::Placeholders;
@@ -51,7 +51,7 @@ impl SlotSpec {
 /// slot. A running task that the managers have deleted counts as stopping, with unknown files.
 pub(super) fn must_wait_for_writer(
     task: &AssignedTask,
-    assigned: &BTreeMap<TaskId, AssignedTask>,
+    assigned: &AssignedTasks,
     local_tasks: &BTreeMap<TaskId, LocalTask>,
 ) -> bool {
     if task.spec.mounts().next().is_none() && task.storage.needs_current_copy.is_empty() {
@@ -60,7 +60,7 @@ pub(super) fn must_wait_for_writer(
     let own = SlotSpec::from_task(task);
     let conflicts = |id: &TaskId, other: &LocalTask| {
         let Some(slot_spec) = &other.slot_spec else { return true };
-        let is_stopping = !assigned.get(id).is_some_and(AssignedTask::is_wanted)
+        let is_stopping = !assigned.get(id).is_some_and(|task| task.is_wanted())
             || other.pending_request == PendingRequest::Stop;
         let is_same_slot = (&slot_spec.service_name, slot_spec.slot) == (&own.service_name, own.slot);
         // Assume that tasks in the same slot share anonymous volumes, because those may not have existed yet when the
@@ -81,7 +81,7 @@ pub(super) fn must_wait_for_writer(
 pub(super) fn start_waiting_tasks(
     node: NodeId,
     lease: Lease,
-    assigned: &BTreeMap<TaskId, AssignedTask>,
+    assigned: &AssignedTasks,
     held: &mut BTreeMap<TaskId, LocalTask>,
     effects: &mut ActionQueue<'_>,
 ) {

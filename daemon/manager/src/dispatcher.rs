@@ -216,7 +216,11 @@ impl pb::dispatcher_server::Dispatcher for Dispatcher {
         rswarm_base::background::spawn(async move {
             let mut backlog = Vec::new();
             let opened = match early {
-                Some(opened) => Ok(opened),
+                Some(opened) => {
+                    // Otherwise it would stay allocated for the whole session.
+                    drop(admission);
+                    Ok(opened)
+                }
                 None => tokio::select! {
                     opened = admission => opened,
                     () = queue::serve_queued_node((&manager, &leadership), node, (&mut incoming, &sender), &mut backlog) => return,

@@ -103,7 +103,7 @@ impl SessionState {
         let deferred = self.deferred_stops.pop_front()?;
         let assignment = self.assignment.as_ref()?;
         let tasks = deferred.tasks.iter().filter_map(|task| assignment.tasks.get(task));
-        let tasks = tasks.filter(|task| task.should_stop()).cloned().collect();
+        let tasks = tasks.filter(|task| task.should_stop()).map(|task| AssignedTask::clone(task)).collect();
         let changes = AssignmentDelta { tasks, ..AssignmentDelta::default() };
         let generation = deferred.index;
         let message = || Down::Difference(pb::AssignmentDifference { generation, ..(&changes).into() });

@@ -66,7 +66,7 @@ impl TryFrom<pb::Assignment> for Assignment {
 
     fn try_from(wire: pb::Assignment) -> Result<Self, Invalid> {
         Ok(Self {
-            tasks: decode_map("tasks", wire.tasks, |task: &AssignedTask| task.id)?,
+            tasks: decode_map("tasks", wire.tasks, |task: &Arc<AssignedTask>| task.id)?,
             networks: decode_map("networks", wire.networks, |network: &Arc<Network>| network.id)?,
             payload_ids: field("payloads", wire.payloads)?,
             certificate_ids: field("certificates", wire.certificates)?,

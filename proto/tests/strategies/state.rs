@@ -21,7 +21,7 @@ structs! {
         resource_claims: claims(), registry_credential, other_credentials, depends_on, storage, service_links, may_follow_tags
     }
     Assignment {
-        tasks: keyed(|task: &AssignedTask| task.id), networks: keyed(|network: &Arc<Network>| network.id),
+        tasks: keyed(|task: &Arc<AssignedTask>| task.id), networks: keyed(|network: &Arc<Network>| network.id),
         payload_ids, certificate_ids, strict_env, autoscaled, route_files, gateway, volumes: keyed(|volume: &AssignedVolume| volume.name.clone())
     }
     AssignmentDelta {

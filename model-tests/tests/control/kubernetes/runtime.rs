@@ -5,6 +5,7 @@ use super::*;
 use rswarm_control::dispatch::assignment::{self, AssignedTask};
 use rswarm_control::dispatch::endpoints;
 use rswarm_control::ids::TaskId;
+use std::sync::Arc;
 
 const LINKED: &str =
     "enableServiceLinks: true, containers: [{name: app, image: app, env: [{name: DB_PORT, value: '1'}]}]";
@@ -18,7 +19,7 @@ impl Running {
         self.live().iter().map(|task| task.id).collect()
     }
 
-    fn newest_assigned(&self) -> AssignedTask {
+    fn newest_assigned(&self) -> Arc<AssignedTask> {
         let task = self.live().pop().unwrap();
         assignment::for_node(&self.cluster.state, task.node.unwrap()).tasks.remove(&task.id).unwrap()
     }
