@@ -95,6 +95,27 @@ fn a_backup_is_awaited_across_leader_changes_and_fails_if_any_destination_does()
 }
 
 #[test]
+fn an_interrupted_download_is_repeated_with_the_same_snapshot() {
+    let output = transcript(&Fake::start(), &["volume", "restore", "db", "latest", "--replace"]);
+    assert!(output.starts_with("Restored db on n2 ") && output.ends_with("--- exit 0\n"), "{output}");
+    assert_eq!(output.matches("starting the restore again").count(), 1, "{output}");
+}
+
+#[test]
+fn a_restore_without_a_result_fails_and_is_not_repeated_once_it_may_have_changed_the_volume() {
+    let fake = Fake::start();
+    for (volume, repetitions, error) in [
+        ("silent", 0, "stopped before completing"),
+        ("endless", 2, "stopped before completing"),
+        ("switched", 0, "may have succeeded"),
+    ] {
+        let output = transcript(&fake, &["volume", "restore", volume, "latest", "--replace"]);
+        assert!(output.contains(error) && output.ends_with("--- exit 1\n"), "{output}");
+        assert_eq!(output.matches("starting the restore again").count(), repetitions, "{output}");
+    }
+}
+
+#[test]
 fn a_list_of_snapshots_fails_if_a_destination_cannot_be_read() {
     assert_eq!(
         transcript(&Fake::start(), &["volume", "backup", "ls", "-q", "db"]),

@@ -1,4 +1,5 @@
-//! Backups whose first two watches end without a result. The cluster's backup fails at one destination.
+//! Backups whose first two watches end without a result. The cluster's backup fails at one destination. Restores
+//! end without a result, unless they name their snapshot.
 
 use super::{RpcResult, Stream, ok, ok_stream, unimplemented_rpcs};
 use rswarm_proto::v1 as pb;
@@ -66,9 +67,27 @@ impl pb::backups_server::Backups for FakeBackups {
         ok(pb::BackupSnapshots { snapshots: vec![snapshot], errors: vec!["node:n3 is down".into()] })
     }
 
+    async fn restore_volume_backup(
+        &self,
+        request: Request<pb::RestoreVolumeBackupRequest>,
+    ) -> RpcResult<Stream<pb::RestoreVolumeEvent>> {
+        use pb::restore_volume_event::{Done, What};
+
+        let pb::RestoreVolumeBackupRequest { volume, snapshot, .. } = request.into_inner();
+        let downloading = What::Downloading(SNAPSHOT.into());
+        let done = What::Done(Done { hostname: "n2".into(), ..Default::default() });
+        let events = match volume.as_str() {
+            "silent" => Vec::new(),
+            "switched" => vec![downloading, What::Switching(true)],
+            "db" if snapshot == SNAPSHOT => vec![downloading, What::Switching(true), done],
+            _ => vec![downloading],
+        };
+        let event = |what| pb::RestoreVolumeEvent { volume: volume.clone(), what: Some(what) };
+        ok_stream(events.into_iter().map(event).collect())
+    }
+
     unimplemented_rpcs! {
         list_backup_policies(pb::ListBackupPoliciesRequest) -> pb::ListBackupPoliciesResponse;
-        restore_volume_backup(pb::RestoreVolumeBackupRequest) -> Stream<pb::RestoreVolumeEvent>;
         verify_volume_backup(pb::VerifyVolumeBackupRequest) -> Stream<pb::VerifyVolumeEvent>;
     }
 }

@@ -1,9 +1,11 @@
 //! Restores and verifications of volume backups, on real daemons with node destinations.
 
-use std::fs;
+use std::fs::{self, File};
+use std::os::fd::AsRawFd as _;
 use std::path::Path;
 
 use crate::sandbox::{CommandOutput, Node, Sandbox, cluster};
+use nix::libc;
 use nix::sys::signal::Signal;
 
 fn run(node: &Node<'_>, line: &str) -> CommandOutput {
@@ -37,6 +39,54 @@ fn await_rows(manager: &Node<'_>, volume: &str, text: &str) {
     manager.until("the task has the rows", |node| {
         fs::read_to_string(format!("{}/{volume}/rows", task_root(node))).is_ok_and(|rows| rows == text)
     });
+}
+
+fn leader_id(node: &Node<'_>) -> String {
+    run(node, "status --format {{.LeaderID}}").out.trim().to_owned()
+}
+
+fn leader_and_follower<'a, 's>(managers: &'a [Node<'s>]) -> (&'a Node<'s>, &'a Node<'s>) {
+    let id = leader_id(&managers[0]);
+    let leader = managers.iter().find(|node| node.node_id() == id).expect("a leader");
+    let follower = managers.iter().find(|node| node.node_id() != id).expect("a follower");
+    (leader, follower)
+}
+
+fn freeze_until_replaced(leader: &Node<'_>, follower: &Node<'_>) {
+    let former = leader.node_id();
+    leader.signal(Signal::SIGSTOP);
+    follower.until("another manager leads", |node| ![&former[..], ""].contains(&&leader_id(node)[..]));
+}
+
+/// A lease on a file, which makes other processes wait when they open it.
+struct Lease(File);
+
+impl Lease {
+    fn take(path: &Path) -> Self {
+        let lease = Self(File::open(path).expect("a file"));
+        assert_eq!(lease.fcntl(libc::F_SETLEASE, libc::F_WRLCK), 0, "cannot lease {}", path.display());
+        // Without an owner, no SIGIO is sent.
+        assert_eq!(lease.fcntl(libc::F_SETOWN, 0), 0);
+        lease
+    }
+
+    fn is_awaited(&self) -> bool {
+        self.fcntl(libc::F_GETLEASE, 0) != libc::F_WRLCK
+    }
+
+    fn fcntl(&self, command: libc::c_int, argument: libc::c_int) -> libc::c_int {
+        // SAFETY: the file is open, and the commands above take an integer.
+        unsafe { libc::fcntl(self.0.as_raw_fd(), command, argument) }
+    }
+}
+
+/// Holds up all downloads of a volume's backups from `destination`.
+fn lease_packs(destination: &Node<'_>, volume: &str) -> Vec<Lease> {
+    let entries =
+        |path: &Path| fs::read_dir(path).expect("a directory").map(|entry| entry.expect("an entry"));
+    let packs = destination.state.join("backups/volumes").join(volume).join("data");
+    let files = entries(&packs).flat_map(|prefix| entries(&prefix.path()));
+    files.map(|pack| Lease::take(&pack.path())).collect()
 }
 
 #[test]
@@ -140,10 +190,7 @@ fn a_verification_starts_again_when_the_leader_changes() {
     let Some(sandbox) = Sandbox::open() else { return };
     let nodes = cluster(&sandbox, 3, 1);
     let (worker, managers) = nodes.split_last().expect("four nodes");
-    let leader_id = |node: &Node<'_>| run(node, "status --format {{.LeaderID}}").out.trim().to_owned();
-    let first_leader = leader_id(&managers[0]);
-    let leader = managers.iter().find(|node| node.node_id() == first_leader).expect("a leader");
-    let other = managers.iter().find(|node| node.node_id() != first_leader).expect("a follower");
+    let (leader, other) = leader_and_follower(managers);
     create(other, worker, &["data"], "--health-http /healthz:80 --health-interval 200ms");
     write(worker, "data", "saved");
     back_up(other, "data");
@@ -155,12 +202,46 @@ fn a_verification_starts_again_when_the_leader_changes() {
         other.until("the verification's container runs", |node| {
             run(node, "service ls --format {{.Replicas}}").out.matches("1/1").count() == 2
         });
-        leader.signal(Signal::SIGSTOP);
-        other.until("another manager leads", |node| ![&first_leader[..], ""].contains(&&leader_id(node)[..]));
+        freeze_until_replaced(leader, other);
         leader.signal(Signal::SIGCONT);
 
         let output = verification.join().expect("no panic");
         output.rejected(1, &["starting the verification again", "failed verification", "--timeout"]);
     });
     assert!(run(other, "status").out.contains("--timeout"), "the result is recorded");
+}
+
+/// Replaces the leader during the download of a restore, and then sends it `signal`.
+fn restore_across_leader_change(signal: Signal) {
+    let Some(sandbox) = Sandbox::open() else { return };
+    let nodes = cluster(&sandbox, 3, 1);
+    let (worker, managers) = nodes.split_last().expect("four nodes");
+    let (leader, other) = leader_and_follower(managers);
+    create(other, worker, &["data"], "");
+    write(worker, "data", "saved");
+    back_up(other, "data");
+    write(worker, "data", "later");
+
+    std::thread::scope(|scope| {
+        let leases = lease_packs(other, "data");
+        let restore = scope.spawn(|| run(other, "volume restore data latest --replace"));
+        other.until("the download has begun", |_| leases.iter().any(Lease::is_awaited));
+        freeze_until_replaced(leader, other);
+        leader.signal(signal);
+        drop(leases);
+
+        let output = restore.join().expect("no panic");
+        assert!(output.code == 0 && output.err.contains("starting the restore again"), "{output}");
+    });
+    await_rows(other, "data", "saved");
+}
+
+#[test]
+fn a_restore_starts_again_when_the_leader_is_replaced() {
+    restore_across_leader_change(Signal::SIGCONT);
+}
+
+#[test]
+fn a_restore_starts_again_when_the_leader_dies() {
+    restore_across_leader_change(Signal::SIGKILL);
 }

@@ -157,10 +157,13 @@ impl RestoreJob {
         };
         let mut copies = Vec::new();
         for target in targets {
-            match self.fetch(&state, &node, target).await {
+            match self.while_leading(self.fetch(&state, &node, target)).await? {
                 Ok(copy) => copies.push(copy),
                 Err(status) => self.send(target, What::Error(status.message().to_owned())).await,
             }
+        }
+        for copy in &copies {
+            self.send(&copy.target, What::Switching(true)).await;
         }
         let adopted = if copies.is_empty() { Ok(()) } else { self.adopt(&copies).await };
         for DownloadedSnapshot { target, snapshot, .. } in copies {
@@ -183,6 +186,13 @@ impl RestoreJob {
             self.send(&target, event).await;
         }
         Ok(())
+    }
+
+    /// Cancels `work` if this manager stops leading, because only the leader can switch to a download.
+    async fn while_leading<T>(&self, work: impl Future<Output = T>) -> Result<T, Status> {
+        let changed = || Status::unavailable("the leader has changed, try again");
+        let leadership = self.control.manager()?.leadership().ok_or_else(changed)?;
+        leadership.stop.run_until_cancelled(work).await.ok_or_else(changed)
     }
 
     async fn fetch(&self, state: &State, node: &Node, target: &str) -> Result<DownloadedSnapshot, Status> {
@@ -220,6 +230,7 @@ impl RestoreJob {
         for warning in plan::undone_migrations(state, target, age, now) {
             self.send(target, What::Warning(warning)).await;
         }
+        self.send(target, What::Downloading(snapshot.id.clone())).await;
         let report = |progress| self.report(target, progress);
         let adoption = loop {
             let result = download(&self.control, &self.source, &snapshot, (node, target), report).await;

@@ -8,8 +8,12 @@ use pb::restore_volume_event::What;
 use rswarm_control::WallTime;
 use rswarm_control::reconcile::backups::restore::LATEST;
 use rswarm_control::schedule::format_utc;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write as _;
-use tonic::Status;
+use tonic::{Status, Streaming};
+
+/// A restore runs on the leader, and its downloads end with that leadership.
+const ATTEMPTS_MAX: usize = 3;
 
 /// Restore a volume from a backup, or from a snapshot on this node
 ///
@@ -68,32 +72,91 @@ impl Restore {
             all: self.all,
             cluster: self.cluster.unwrap_or_default(),
         };
-        let mut events =
-            client.backups.restore_volume_backup(request).await.into_message().context(what.clone())?;
+        restore_backups(cx, &mut client, request, &what).await
+    }
+}
+
+/// Restores volumes from backups, and starts again if the leader changes before a volume is switched to its download.
+async fn restore_backups(
+    cx: &mut Context,
+    client: &mut Client,
+    mut request: pb::RestoreVolumeBackupRequest,
+    what: &str,
+) -> Result<()> {
+    let mut last_error = None;
+    for number in 1..=ATTEMPTS_MAX {
+        let events = client.backups.restore_volume_backup(request.clone()).await.into_message();
+        let mut attempt = Attempt::default();
+        attempt.follow(cx, events.context(what.to_owned())?, &mut last_error).await?;
+
+        if number < ATTEMPTS_MAX && attempt.can_be_repeated() {
+            cx.print_warnings(&["the leader was interrupted; starting the restore again".into()])?;
+            // `latest` must not become a backup that was made meanwhile. With `all`, there is no data to back up.
+            if let Some(snapshot) = attempt.downloads.into_values().next().filter(|_| !request.all) {
+                request.snapshot = snapshot;
+            }
+            continue;
+        }
+        if let Some(status) = attempt.into_failure(request.all) {
+            cx.record_error(&mut last_error, failure(&status, what.to_owned()))?;
+        }
+        break;
+    }
+    last_error.map_or(Ok(()), Err)
+}
+
+fn failure(status: &Status, what: String) -> anyhow::Error {
+    anyhow::Error::from(failure_from_status(status)).context(what)
+}
+
+/// What the leader has reported in response to one request.
+#[derive(Default)]
+struct Attempt {
+    /// The volumes that are being downloaded, with the IDs of their snapshots.
+    downloads: BTreeMap<String, String>,
+    /// The volumes that are being switched to their downloads.
+    switches: BTreeSet<String>,
+    /// Whether any volume was restored or has failed.
+    has_result: bool,
+    /// The status with which the events broke off.
+    interruption: Option<Status>,
+}
+
+impl Attempt {
+    /// Prints the events until they end. The failures of single volumes go to `last_error`.
+    async fn follow(
+        &mut self,
+        cx: &mut Context,
+        mut events: Streaming<pb::RestoreVolumeEvent>,
+        last_error: &mut Option<anyhow::Error>,
+    ) -> Result<()> {
         let mut progress = cx.new_progress();
-        let mut last_error = None;
-        let failure =
-            |status: Status, what: String| anyhow::Error::from(failure_from_status(&status)).context(what);
-        while let Some(event) = events.message().await.transpose() {
-            if !matches!(event, Ok(pb::RestoreVolumeEvent { what: Some(What::Progress(_)), .. })) {
+        loop {
+            let event = events.message().await;
+            if !matches!(event, Ok(Some(pb::RestoreVolumeEvent { what: Some(What::Progress(_)), .. }))) {
                 progress.clear(&mut cx.err)?;
             }
-            let pb::RestoreVolumeEvent { volume, what: event } = match event {
-                Ok(event) => event,
-                Err(status) => {
-                    cx.record_error(&mut last_error, failure(status, what))?;
-                    break;
-                }
+            let Ok(Some(pb::RestoreVolumeEvent { volume, what })) = event else {
+                self.interruption = event.err();
+                return Ok(());
             };
-            match event {
+            match what {
                 Some(What::Progress(step)) => progress.show_backup(&mut cx.err, &volume, &step)?,
                 Some(What::Warning(warning)) => cx.print_warnings(&[warning])?,
+                Some(What::Downloading(snapshot)) => {
+                    self.downloads.insert(volume, snapshot);
+                }
+                Some(What::Switching(_)) => {
+                    self.downloads.remove(&volume);
+                    self.switches.insert(volume);
+                }
                 Some(What::Error(error)) => {
-                    let error =
-                        failure(Status::failed_precondition(error), format!("cannot restore `{volume}`"));
-                    cx.record_error(&mut last_error, error)?;
+                    self.finish(&volume);
+                    let what = format!("cannot restore `{volume}`");
+                    cx.record_error(last_error, failure(&Status::failed_precondition(error), what))?;
                 }
                 Some(What::Done(done)) => {
+                    self.finish(&volume);
                     let snapshot = describe_snapshot(&done.snapshot.unwrap_or_default());
                     writeln!(cx.out, "Restored {volume} on {} from {snapshot}", done.hostname)?;
                     cx.out.flush()?;
@@ -102,7 +165,30 @@ impl Restore {
                 None => {}
             }
         }
-        last_error.map_or(Ok(()), Err)
+    }
+
+    fn finish(&mut self, volume: &str) {
+        self.downloads.remove(volume);
+        self.switches.remove(volume);
+        self.has_result = true;
+    }
+
+    /// Whether it ended during a download, while no volume was being changed.
+    fn can_be_repeated(&self) -> bool {
+        !self.downloads.is_empty() && self.switches.is_empty()
+    }
+
+    /// Why the restore is incomplete, if it is. A restore of all volumes may have nothing to do.
+    fn into_failure(self, restores_all: bool) -> Option<Status> {
+        if let Some(volume) = self.switches.first() {
+            return Some(Status::aborted(format!(
+                "the leader was interrupted while it switched {volume} to the backup, which may have succeeded\n\
+                 help: `rswarm volume ls --cluster` shows the volume's copies"
+            )));
+        }
+        let is_complete = self.downloads.is_empty() && (self.has_result || restores_all);
+        let stopped = || Status::unavailable("the leader has stopped before completing the restore");
+        self.interruption.or_else(|| (!is_complete).then(stopped))
     }
 }
 
