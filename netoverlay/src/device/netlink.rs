@@ -148,7 +148,7 @@ pub(super) struct Socket {
 
 impl Socket {
     pub(super) fn open(netns: &Netns, protocol: libc::c_int) -> Result<Self> {
-        let fd = netns.run(|| open_socket(protocol))?;
+        let fd = netns.open_inside(|| open_socket(protocol))?;
         let fd = fd.map_err(|source| Error::new("open a netlink socket", netns, source))?;
         Ok(Self { fd, netns: netns.clone(), request_lock: Mutex::new(()) })
     }

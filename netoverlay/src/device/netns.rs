@@ -132,6 +132,12 @@ impl Netns {
         .map_err(|source| Error::new("enter the namespace", self, source))
     }
 
+    /// Like [`Netns::run`], but needs no thread if the caller is inside the namespace. `open` must leave the thread as it
+    /// is.
+    pub(crate) fn open_inside<T: Send>(&self, open: impl FnOnce() -> T + Send) -> Result<T> {
+        if Self::current().is_ok_and(|current| current.is_same(self)) { Ok(open()) } else { self.run(open) }
+    }
+
     /// Writes settings below `/proc/sys`, such as `("net/ipv4/ip_forward", "1")`, where they differ.
     pub fn set_sysctls(&self, settings: &[(&str, &str)]) -> Result<()> {
         self.run(|| {
