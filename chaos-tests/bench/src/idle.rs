@@ -12,8 +12,8 @@ use std::time::{Duration, SystemTime};
 const SERVICE: &str = "bench-idle";
 /// One task for each node.
 const REPLICAS: u32 = 4;
-/// How long to wait for the effects of the last change, such as reports and their compaction, to settle.
-const SETTLE_DELAY: Duration = Duration::from_secs(5);
+/// How long to wait for the effects of the last change. After its monitor period of 5 s, the service's success is recorded.
+const SETTLE_DELAY: Duration = Duration::from_secs(10);
 /// Services that are created and removed again as work for the managers.
 const CHURN_SERVICES: u32 = 200;
 /// The time for idle threads to return the memory that this took.
