@@ -91,7 +91,10 @@ pub async fn prepare(
     if is_sync {
         source.inherit_file_metadata(name, &deployed.file_references());
     }
-    let mut declared = source.load_declared(frontend, name)?;
+    let mut declared =
+        if is_sync || depends_on_deployed(&first) { source.read(name)? } else { first.clone() };
+    source.report_notes(frontend)?;
+    source.report_diagnostics(frontend, &declared.diagnostics)?;
     if let Some(unknown) = mode.selected_services.iter().find(|name| !declared.services.contains_key(*name)) {
         return Err(unknown_service_failure(name, unknown, &declared).into());
     }
@@ -268,12 +271,17 @@ async fn find_deployed(
     declared: &Declared,
     mode: &DeployMode,
 ) -> Result<DeployedState> {
-    if !declared.is_valid() || declared.paths.is_empty() && !has_volumes(declared) {
+    if !depends_on_deployed(declared) {
         return Ok(DeployedState::default());
     }
     let deployed = DeployedState::find(&mut frontend.connect().await?, name, declared, mode.prune).await?;
     source.set_existing(deployed.existing_objects.clone());
     Ok(deployed)
+}
+
+/// Whether what earlier deployments have created can change the meaning of the files.
+fn depends_on_deployed(declared: &Declared) -> bool {
+    declared.is_valid() && (!declared.paths.is_empty() || has_volumes(declared))
 }
 
 /// Narrows the project to the services named on the command line, if any, and optionally their dependencies.

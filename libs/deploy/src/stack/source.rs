@@ -336,7 +336,7 @@ impl ProjectSource {
     }
 
     /// Reports the notes about env files, once.
-    fn report_notes(&mut self, reporter: &mut dyn Reporter) -> Result<()> {
+    pub(super) fn report_notes(&mut self, reporter: &mut dyn Reporter) -> Result<()> {
         Ok(reporter.warn_all(std::mem::take(&mut self.pending_notes))?)
     }
 

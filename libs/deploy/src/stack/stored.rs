@@ -46,10 +46,7 @@ impl StoredSource {
             .iter()
             .map(|(name, it)| Some((name.clone(), str::from_utf8(it).ok()?.to_owned())));
         let mut files: BTreeMap<String, String> = texts.collect::<Option<_>>()?;
-        let referenced: BTreeSet<&str> =
-            files.values().flat_map(|text| identifiers(text)).chain(["HOME"]).collect();
-        let mut variables = inputs.variables.clone();
-        variables.retain(|name, _| referenced.contains(name.as_str()));
+        let variables = referenced_variables(&files, &inputs.variables);
         let bytes: usize = files.values().map(String::len).sum();
         if bytes > DeclaredSet::SOURCE_BYTES_MAX || bytes * (2 * variables.len() + 1) > REPARSE_BYTES_MAX {
             return None;
@@ -134,6 +131,20 @@ impl StoredSource {
     }
 }
 
+/// The variables that the files name, and `HOME` if a path could begin with `~`.
+fn referenced_variables(
+    files: &BTreeMap<String, String>,
+    variables: &BTreeMap<String, String>,
+) -> BTreeMap<String, String> {
+    let mut names: BTreeSet<&str> = files.values().flat_map(|text| identifiers(text)).collect();
+    let values = names.iter().filter_map(|name| variables.get(*name));
+    if files.values().chain(values).any(|text| text.contains('~')) {
+        names.insert("HOME");
+    }
+    let referenced = variables.iter().filter(|(name, _)| names.contains(name.as_str()));
+    referenced.map(|(name, value)| (name.clone(), value.clone())).collect()
+}
+
 fn identifiers(text: &str) -> impl Iterator<Item = &str> {
     text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_')
 }
@@ -162,6 +173,19 @@ mod tests {
             &StoredSource::capture("shop", &files, &options, &declared)?.encode(&declared)?,
         )
         .ok()
+    }
+
+    #[test]
+    fn the_home_directory_is_a_variable_only_of_files_that_may_use_a_tilde() {
+        let variables =
+            [("HOME", "/root"), ("DATA", "~/data")].map(|(name, value)| (name.into(), value.into()));
+        let names = |text: &str| {
+            let files = [(FILE_NAME.to_owned(), text.to_owned())].into();
+            Vec::from_iter(referenced_variables(&files, &variables.clone().into()).into_keys())
+        };
+        assert!(names("volumes: [/srv:/data]").is_empty());
+        assert_eq!(names("volumes: [~/data:/data]"), ["HOME"]);
+        assert_eq!(names("volumes: ['$DATA:/data']"), ["DATA", "HOME"]);
     }
 
     #[test]

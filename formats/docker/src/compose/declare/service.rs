@@ -9,6 +9,7 @@ use super::{
     Cursor, Key, api_socket, attachments, container, cron, depends_on, deploy, elsewhere, env, file_objects,
     http, limits, mounts, parse_object, ports, privileges,
 };
+use crate::compose::tree::Value;
 use crate::draft::{FileObjectDraft, ServiceDraft};
 use rswarm_control::admission::downgrade_to_on_failure;
 use rswarm_control::model::{
@@ -153,7 +154,8 @@ pub(super) fn declared_fields() -> impl Iterator<Item = &'static str> {
 
 /// Whether a dotted key path such as `deploy.replicas` has a non-null value.
 fn has_path(from: &Cursor<'_>, path: &str) -> bool {
-    path.split('.').try_fold(from.clone(), |at, key| at.get(key)).is_some()
+    let value = path.split('.').try_fold(from.node, |node, key| node.get(key));
+    value.is_some_and(|node| node.value != Value::Null)
 }
 
 /// Parses a service's own keys. Settings that come from other services, such as link aliases, are added later.
