@@ -2,10 +2,19 @@
 
 use clap::builder::TypedValueParser;
 use clap::{Arg, ArgAction, Command, value_parser};
+use std::ffi::OsString;
 
-/// Lets every boolean flag of the command and its subcommands take an optional `=BOOL`. A bare flag still means true.
-pub fn with_optional_bool_values(root: Command) -> Command {
-    root.mut_args(with_optional_bool_value).mut_subcommands(with_optional_bool_values)
+/// Lets every boolean flag take an optional `=BOOL`. A bare flag still means true. Subcommands that `args` do not name
+/// are skipped, because changing them all takes longer than parsing.
+pub fn with_optional_bool_values(root: Command, args: &[OsString]) -> Command {
+    root.mut_args(with_optional_bool_value).mut_subcommands(|command| {
+        if is_named(&command, args) { with_optional_bool_values(command, args) } else { command }
+    })
+}
+
+fn is_named(command: &Command, args: &[OsString]) -> bool {
+    let mut names = command.get_all_aliases().chain([command.get_name()]);
+    names.any(|name| args.iter().any(|word| word == name))
 }
 
 fn with_optional_bool_value(arg: Arg) -> Arg {

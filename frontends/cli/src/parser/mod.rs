@@ -29,7 +29,7 @@ pub fn parse<P: Parser>(args: impl IntoIterator<Item = OsString>) -> Result<P, E
     }
     let mut root = P::command();
     let args = expand_alias(&root, args);
-    root = flags::with_optional_bool_values(help::with_help_text(root));
+    root = flags::with_optional_bool_values(help::with_help_text(root), &args);
     root = run_from::without_image_if_derived(root, &args);
     let matches = root.try_get_matches_from_mut(&args);
     let parsed = matches.and_then(|mut matches| {
