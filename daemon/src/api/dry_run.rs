@@ -5,11 +5,10 @@ use super::file_objects;
 use super::requests::{Committed, Purpose, wire};
 use super::set::{self, declared_set};
 use prost::Message;
-use rswarm_base::background::DRY_RUNS;
 use rswarm_base::clock;
 use rswarm_control::PayloadId;
 use rswarm_control::admission::{Request as AdmissionRequest, RequestResult, authorize, find_file_object};
-use rswarm_control::report::dry_run::{self, DryRunOutcome};
+use rswarm_control::report::dry_run::DryRunOutcome;
 use rswarm_control::rules::access::View;
 use rswarm_control::state::{RequestId, State, UNREFERENCED_PAYLOAD_TTL};
 use rswarm_proto::v1 as pb;
@@ -30,16 +29,10 @@ impl Control {
         let prepared =
             self.prepare(Purpose::DryRun, origin_node, &view, wire::parse(message.clone())?).await?;
         let state = self.unrestricted_state()?;
-        let outcome = self.simulate(&prepared).await?;
+        let (outcome, warnings) = self.simulate_with_warnings(&prepared).await?;
         wire::copy_resolved(&prepared.request, &mut message);
         let response = dry_run_response(&self.view_of(&state)?, message, &outcome);
-
-        let now = clock::cluster_time_after(state.cluster_time());
-        let request = prepared.request;
-        let found = DRY_RUNS.run(move || dry_run::request_warnings(&state, &request, now)).await;
-        let mut warnings = prepared.resolved.warnings;
-        warnings.extend(found.map_err(|error| Status::internal(format!("the dry run failed: {error}")))?);
-        Ok(pb::DryRunResult { warnings, ..response })
+        Ok(pb::DryRunResult { warnings: [prepared.resolved.warnings, warnings].concat(), ..response })
     }
 
     pub(super) async fn execute_plan(
@@ -122,7 +115,6 @@ impl Control {
 
 /// The response to a dry run, with a plan that the client can save.
 pub(super) fn dry_run_response(state: &View, message: What, outcome: &DryRunOutcome) -> pb::DryRunResult {
-    let response = pb::DryRunResult::from(outcome);
     let index = state.applied_index();
     let plan = pb::Plan {
         format: PLAN_FORMAT,
@@ -130,9 +122,10 @@ pub(super) fn dry_run_response(state: &View, message: What, outcome: &DryRunOutc
         index,
         at_ms: clock::cluster_time_after(state.cluster_time()).0,
         request: Some(pb::PlannedRequest { what: Some(message) }),
-        outcome: Some(response.clone()),
+        outcome: Some(outcome.into()),
     };
-    pb::DryRunResult { index, plan: plan.encode_to_vec().into(), ..response }
+    let encoded = plan.encode_to_vec();
+    pb::DryRunResult { index, plan: encoded.into(), ..plan.outcome.unwrap_or_default() }
 }
 
 fn cluster_id(state: &State) -> String {

@@ -41,19 +41,12 @@ pub fn diff_values<T: fmt::Debug>(of: &str, before: Option<&T>, after: Option<&T
         new.iter().map(|(path, value)| (path.as_str(), value.as_str())).collect();
     let mut differences = Vec::new();
     let mut add = |path: &str| {
-        let value_in =
-            |map: &BTreeMap<&str, &str>| map.get(path).map_or(String::new(), |value| (*value).to_owned());
-        let of = of.to_owned();
-        let path = path.to_owned();
-        let before = value_in(&old_values);
-        let after = value_in(&new_values);
+        let before = old_values.get(path).copied().unwrap_or_default();
+        let after = new_values.get(path).copied().unwrap_or_default();
         // Empty fields of new or removed objects are left out.
-        if before != after
-            && !matches!(
-                (before.as_str(), after.as_str()),
-                ("", "[]" | "{}" | "None") | ("[]" | "{}" | "None", "")
-            )
-        {
+        let is_empty = matches!((before, after), ("", "[]" | "{}" | "None") | ("[]" | "{}" | "None", ""));
+        if before != after && !is_empty {
+            let [of, path, before, after] = [of, path, before, after].map(str::to_owned);
             differences.push(Difference { of, path, before, after });
         }
     };
@@ -101,7 +94,7 @@ fn parse_debug_leaves(text: &str) -> Vec<(String, String)> {
                 outer.count += 1;
                 match key {
                     Some(key) if outer.path.is_empty() => key.to_owned(),
-                    Some(key) => format!("{}.{}", outer.path, released_name(&outer.path, key)),
+                    Some(key) => [&outer.path, ".", released_name(&outer.path, key)].concat(),
                     // The content of a tuple struct with one field has the path of the struct itself.
                     None if outer.is_parenthesis && at == 0 => outer.path.clone(),
                     None => format!("{}[{at}]", outer.path),

@@ -14,14 +14,14 @@ mod simulation;
 mod slots;
 mod warnings;
 
-pub use warnings::request_warnings;
+pub use warnings::{change_warnings, request_warnings};
 
 use crate::admission::{Rejection, Request, RequestResult, admit_as};
 use crate::ids::{NodeId, ServiceId};
 use crate::model::{Meta, Mode, Network, Node, Resources, ServiceSpec, namespace_of};
 use crate::reconcile::convergence;
 use crate::rules::access::Caller;
-use crate::state::State;
+use crate::state::{Change, State};
 use crate::time::Timestamp;
 use difference::Difference;
 use simulation::Simulation;
@@ -109,6 +109,30 @@ pub fn simulate_as(
     // A plan lists what will be pruned, even behind a canary or a migration whose end it cannot predict.
     let at_once = request.pruning_at_once();
     let (changes, response) = admit_as(state, caller, None, at_once.as_ref().unwrap_or(request), now)?;
+    Ok((simulate_changes(state, caller, changes, now, is_abandoned)?, response))
+}
+
+/// Like [`simulate_as`], for a request whose admission has produced `changes`.
+pub fn simulate_admitted(
+    state: &State,
+    caller: &Caller,
+    (request, changes): (&Request, Vec<Change>),
+    now: Timestamp,
+    is_abandoned: &dyn Fn() -> bool,
+) -> Result<DryRunOutcome, Rejection> {
+    if request.pruning_at_once().is_some() {
+        return simulate_as(state, caller, request, now, is_abandoned).map(|(outcome, _)| outcome);
+    }
+    simulate_changes(state, caller, changes, now, is_abandoned)
+}
+
+fn simulate_changes(
+    state: &State,
+    caller: &Caller,
+    changes: Vec<Change>,
+    now: Timestamp,
+    is_abandoned: &dyn Fn() -> bool,
+) -> Result<DryRunOutcome, Rejection> {
     let mut simulation = Simulation::new(state, now);
     if !changes.is_empty() {
         simulation.commit(changes).map_err(|stale| {
@@ -140,15 +164,14 @@ pub fn simulate_as(
     let settled = finished && affected.iter().all(|service| has_converged(end, *service));
     let differences =
         new_names::replace_ids_with_names(state, &requested, spec_differences(state, &requested));
-    let outcome = DryRunOutcome {
+    Ok(DryRunOutcome {
         changes: changes::object_changes(state, &requested, &differences),
         differences,
         placements,
         peak_reservations: simulation.peak_reservations(),
         min_duration: simulation.elapsed(&affected),
         converges: settled,
-    };
-    Ok((outcome, response))
+    })
 }
 
 impl DryRunOutcome {

@@ -7,13 +7,23 @@ use crate::admission::{
 use crate::model::{Availability, Task};
 use crate::reconcile::orchestrator::is_blocked_by_disruption_budget;
 use crate::reconcile::volumes::switch_warnings;
-use crate::state::{Proposal, State};
+use crate::state::{Change, Proposal, State};
 use crate::time::Timestamp;
 use crate::warnings_by_service;
 
 /// Warnings about the services that a request creates or changes. A rejected request has none.
 pub fn request_warnings(state: &State, request: &Request, now: Timestamp) -> Vec<String> {
     let Ok((changes, _)) = admit(state, request, now) else { return Vec::new() };
+    change_warnings(state, request, changes, now)
+}
+
+/// Like [`request_warnings`], for a request whose admission has produced `changes`.
+pub fn change_warnings(
+    state: &State,
+    request: &Request,
+    changes: Vec<Change>,
+    now: Timestamp,
+) -> Vec<String> {
     let mut requested = state.clone();
     if requested.apply(state.applied_index() + 1, &Proposal { changes, proposed_at: now }).is_err() {
         return Vec::new();
