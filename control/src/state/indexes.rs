@@ -59,7 +59,9 @@ impl State {
 
     /// Stores a new or changed task in all maps that contain whole tasks.
     pub(super) fn put_task(&mut self, task: Arc<Task>) {
-        self.unqueue_task(&task);
+        if let Some(old) = self.tasks.insert(task.id, task.clone()) {
+            self.unqueue_task(&old);
+        }
         if task.is_live() && task.node.is_none() {
             if task.observed == Observed::Pending && task.is_wanted() {
                 self.pending_tasks.insert((task.service, task.id), task.clone());
@@ -67,13 +69,13 @@ impl State {
                 self.new_or_canceled_tasks.insert(task.id, task.clone());
             }
         }
-        self.tasks_by_service.entry(task.service).or_default().insert(task.id, task.clone());
-        self.tasks.insert(task.id, task);
+        self.tasks_by_service.entry(task.service).or_default().insert(task.id, task);
     }
 
     fn unqueue_task(&mut self, task: &Task) {
-        self.pending_tasks.remove(&(task.service, task.id));
-        self.new_or_canceled_tasks.remove(&task.id);
+        if task.node.is_none() && self.pending_tasks.remove(&(task.service, task.id)).is_none() {
+            self.new_or_canceled_tasks.remove(&task.id);
+        }
     }
 
     pub(super) fn index_task(&mut self, task: &Task) {

@@ -50,6 +50,7 @@ use crate::time::Timestamp;
 use imbl::{OrdMap, OrdSet, Vector};
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
+use std::ops::Bound;
 use std::sync::Arc;
 
 macro_rules! define {
@@ -309,6 +310,15 @@ impl State {
     /// The wanted tasks that have their addresses and wait for a node, by service.
     pub(crate) fn pending_tasks(&self) -> impl Iterator<Item = &Arc<Task>> {
         self.pending_tasks.values()
+    }
+
+    /// The services that have [pending tasks](Self::pending_tasks), found without visiting those.
+    pub(crate) fn services_with_pending_tasks(&self) -> impl Iterator<Item = ServiceId> {
+        let first = self.pending_tasks.get_min().map(|((service, _), _)| *service);
+        std::iter::successors(first, |service| {
+            let later = (Bound::Excluded((*service, TaskId(u64::MAX))), Bound::Unbounded);
+            self.pending_tasks.range(later).next().map(|((next, _), _)| *next)
+        })
     }
 
     /// The [pending tasks](Self::pending_tasks) of one service, by id.

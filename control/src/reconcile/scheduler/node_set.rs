@@ -67,7 +67,7 @@ impl NodeSet {
         Self::from_capacities(
             state,
             state.nodes().map(|node| NodeCapacity::new(state, node, now, excluded_task, &ports)).collect(),
-            state.pending_tasks().map(|task| task.service).collect(),
+            state.services_with_pending_tasks().collect(),
         )
     }
 

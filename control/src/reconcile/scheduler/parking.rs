@@ -34,7 +34,7 @@ impl Parking {
     pub(super) fn due(&mut self, state: &State) -> BTreeSet<ServiceId> {
         match self.seen.take() {
             Some(before) => self.unpark_affected(&before, state),
-            None => self.due = state.pending_tasks().map(|task| task.service).collect(),
+            None => self.due = state.services_with_pending_tasks().collect(),
         }
         self.due.retain(|service| state.pending_tasks_of(*service).next().is_some());
         self.seen = (!self.parked.is_empty()).then(|| state.clone());

@@ -112,11 +112,10 @@ impl Transaction {
         if task.observed != Observed::Pending || task.node.is_some() || !task.is_wanted() {
             return stale_error(format!("task {id} is not waiting for a node"));
         }
-        let open = self.state.node(node).is_some_and(|node| node.accepts_tasks());
-        if !open {
+        let Some(target) = self.state.node(node).filter(|node| node.accepts_tasks()) else {
             return stale_error(format!("node {node} does not accept tasks"));
-        }
-        if !self.state.node(node).is_some_and(|node| matching::may_stay_on_node(&task.spec.placement, node)) {
+        };
+        if !matching::may_stay_on_node(&task.spec.placement, target) {
             return stale_error(format!("the labels or taints of node {node} have changed"));
         }
         if !claims.is_empty() {
