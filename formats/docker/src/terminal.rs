@@ -2,6 +2,9 @@
 
 /// Replaces control characters (except newlines and tabs) and bidirectional controls with escapes such as `\u001b`.
 pub fn escape(text: &str) -> String {
+    if text.bytes().all(|byte| matches!(byte, b' '..=b'~')) {
+        return text.to_owned();
+    }
     let mut safe = String::with_capacity(text.len());
     text.chars().for_each(|c| push_escaped(&mut safe, c));
     safe

@@ -106,7 +106,7 @@ impl TaskListing {
             let owner = owners.get(&task.service).map(|owner| &**owner);
             let task_node = task.node.and_then(|node| task_nodes.get(&node)).map(|task_node| &**task_node);
             let mut task = mark_shutdown_if_node_lost(task, task_node);
-            if !passes_filters(&filters, &task, owner, task_node) {
+            if !filters.is_empty() && !passes_filters(&filters, &task, owner, task_node) {
                 return None;
             }
             let is_progress = !filters.values(UP_TO_DATE).is_empty();
