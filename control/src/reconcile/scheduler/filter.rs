@@ -61,11 +61,13 @@ impl FilterFailure {
 const LISTED_DEVICES_MAX: usize = 8;
 
 /// Checks the node properties that cannot change during a pass. Disk pressure does not exclude a node to which the task
-/// is bound (`is_bound`), because it could not run anywhere else.
+/// is bound (`is_bound`), because it could not run anywhere else. `spec_level` is the feature level that the spec
+/// requires, which takes longer to compute than all the checks.
 pub(super) fn check_eligibility(
     capacity: &NodeCapacity,
     service_name: &str,
     spec: &TaskSpec,
+    spec_level: u32,
     is_bound: bool,
 ) -> Option<FilterFailure> {
     let node = &capacity.node;
@@ -83,8 +85,8 @@ pub(super) fn check_eligibility(
     if !level::node_supports_name(node, service_name) {
         return Some(FilterFailure::Outdated(level::QUALIFIED_NAMES));
     }
-    if !level::node_supports(node, spec) {
-        return Some(FilterFailure::Outdated(level::required_by_task(spec)));
+    if level::reported_by_node(&node.description) < spec_level {
+        return Some(FilterFailure::Outdated(spec_level));
     }
     let placement = &spec.placement;
     if let Some(unmet) = placement.constraints.iter().find(|c| !matching::meets_constraint(c, node)) {

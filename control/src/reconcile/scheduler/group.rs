@@ -12,6 +12,7 @@ use super::node_capacity::{HostPorts, NodeCapacity, host_ports};
 use super::node_set::{NodeSet, TaskChange};
 use super::skew::SkewCounter;
 use crate::ids::{NodeId, ServiceId};
+use crate::level;
 use crate::model::{
     AffinityRule, ConstraintKey, Effect, PlacementPreference, PlacementStrategy, Task, TaskSpec,
 };
@@ -93,6 +94,8 @@ pub(super) struct CandidateGroup {
     service_name: String,
     spec_version: u64,
     pub(super) spec: Arc<TaskSpec>,
+    /// The feature level that a node needs for `spec`.
+    spec_level: u32,
     pub(super) ports: HostPorts,
     strategy: PlacementStrategy,
     /// The nodes under disk pressure to which waiting tasks of this group are bound.
@@ -146,6 +149,7 @@ impl CandidateGroup {
         let mut group = Self {
             service: task.service,
             service_name: task.service_name.clone(),
+            spec_level: level::required_by_task(&task.spec),
             spec_version: task.spec_version,
             ports: host_ports(service.map(AsRef::as_ref)),
             strategy: spec.placement.strategy.unwrap_or(node_set.strategy),
@@ -269,6 +273,7 @@ impl CandidateGroup {
             capacity,
             &self.service_name,
             &self.spec,
+            self.spec_level,
             self.disk_pressure_nodes.contains(&capacity.node.id),
         )
     }

@@ -20,6 +20,7 @@ mod preemption;
 mod skew;
 
 use crate::ids::ServiceId;
+use crate::level;
 use crate::model::{AffinityRule, NodeStatus, Task, TaskSpec};
 use crate::reconcile::plan::PlanBuilder;
 use crate::reconcile::plan::ReachableNodes;
@@ -219,12 +220,13 @@ pub(crate) fn eligibility_failures(
     service_name: &str,
     spec: &TaskSpec,
 ) -> Option<filter::FilterFailures> {
+    let spec_level = level::required_by_task(spec);
     let mut failures = filter::FilterFailures::default();
     for node in state.nodes().filter(|node| node.status != NodeStatus::Left) {
         let capacity = NodeCapacity::empty(node);
         let may_be_bound = spec.volumes().next().is_some();
         failures.add(
-            filter::check_eligibility(&capacity, service_name, spec, may_be_bound)?,
+            filter::check_eligibility(&capacity, service_name, spec, spec_level, may_be_bound)?,
             &capacity,
             spec,
         );

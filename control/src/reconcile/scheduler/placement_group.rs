@@ -3,6 +3,7 @@
 use super::filter;
 use super::node_capacity::{NodeCapacity, all_host_ports, host_ports};
 use crate::ids::NodeId;
+use crate::level;
 use crate::model::{Node, Task, VolumeKind, VolumeState};
 use crate::reconcile::plan::PlanBuilder;
 use crate::rules::volume_use::{self, VolumeIndex, VolumeSlot, list};
@@ -26,7 +27,8 @@ pub(crate) fn rejection_reason(state: &State, units: &[&VolumeSlot], node: &Arc<
     units.iter().find_map(|unit| {
         let spec = &unit.service.spec.task;
         let ports = host_ports(Some(&unit.service));
-        let failure = filter::check_eligibility(&capacity, &unit.service.spec.name, spec, false);
+        let spec_level = level::required_by_task(spec);
+        let failure = filter::check_eligibility(&capacity, &unit.service.spec.name, spec, spec_level, false);
         let failure = failure.or_else(|| {
             filter::check_capacity(&capacity, spec, capacity.service_task_count(unit.service.id), &ports)
         });
