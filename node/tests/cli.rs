@@ -116,6 +116,13 @@ fn a_restore_without_a_result_fails_and_is_not_repeated_once_it_may_have_changed
 }
 
 #[test]
+fn a_restore_of_all_volumes_fails_if_the_leader_stops_between_two_of_them() {
+    let output = transcript(&Fake::start(), &["volume", "restore", "--all"]);
+    assert!(output.starts_with("Restored "), "{output}");
+    assert!(output.contains("stopped before completing") && output.ends_with("--- exit 1\n"), "{output}");
+}
+
+#[test]
 fn a_list_of_snapshots_fails_if_a_destination_cannot_be_read() {
     assert_eq!(
         transcript(&Fake::start(), &["volume", "backup", "ls", "-q", "db"]),

@@ -78,6 +78,8 @@ impl pb::backups_server::Backups for FakeBackups {
         let done = What::Done(Done { hostname: "n2".into(), ..Default::default() });
         let events = match volume.as_str() {
             "silent" => Vec::new(),
+            // The leader stops between two volumes of `--all`.
+            "" => vec![What::Finished(false), downloading, What::Switching(true), done],
             "switched" => vec![downloading, What::Switching(true)],
             "db" if snapshot == SNAPSHOT => vec![downloading, What::Switching(true), done],
             _ => vec![downloading],

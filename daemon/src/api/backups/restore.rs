@@ -51,7 +51,7 @@ pub(super) async fn restore(
     rswarm_base::background::spawn(async move {
         tokio::select! {
             () = job.sink.closed() => {}
-            result = job.run() => if let Err(status) = result {
+            result = job.run_between_markers() => if let Err(status) = result {
                 let _ = job.sink.send(Err(status)).await;
             },
         }
@@ -74,6 +74,14 @@ struct DownloadedSnapshot {
 }
 
 impl RestoreJob {
+    /// The markers let the client tell a complete stream from one that has ended early.
+    async fn run_between_markers(&self) -> Result<(), Status> {
+        self.send("", What::Finished(false)).await;
+        self.run().await?;
+        self.send("", What::Finished(true)).await;
+        Ok(())
+    }
+
     async fn run(&self) -> Result<(), Status> {
         let pb::RestoreVolumeBackupRequest { volume, target_volume, all, .. } = &self.request;
         if !all {

@@ -118,6 +118,8 @@ struct Attempt {
     switches: BTreeSet<String>,
     /// Whether any volume was restored or has failed.
     has_result: bool,
+    /// Whether the leader has announced a last event that has not arrived.
+    awaits_end: bool,
     /// The status with which the events broke off.
     interruption: Option<Status>,
 }
@@ -162,6 +164,7 @@ impl Attempt {
                     cx.out.flush()?;
                     cx.print_warnings(&done.warnings)?;
                 }
+                Some(What::Finished(is_finished)) => self.awaits_end = !is_finished,
                 None => {}
             }
         }
@@ -186,7 +189,8 @@ impl Attempt {
                  help: `rswarm volume ls --cluster` shows the volume's copies"
             )));
         }
-        let is_complete = self.downloads.is_empty() && (self.has_result || restores_all);
+        let is_complete = if restores_all { !self.awaits_end } else { self.has_result };
+        let is_complete = is_complete && self.downloads.is_empty();
         let stopped = || Status::unavailable("the leader has stopped before completing the restore");
         self.interruption.or_else(|| (!is_complete).then(stopped))
     }
