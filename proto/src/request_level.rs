@@ -176,7 +176,7 @@ mod tests {
     fn levels(spec: &ServiceSpec) -> [u32; 4] {
         let create = pb::CreateServiceRequest { spec: Some(spec.into()), ..Default::default() };
         let update = pb::UpdateServiceRequest { spec: Some(spec.into()), ..Default::default() };
-        let planned = pb::PlannedRequest { what: Some(What::CreateService(create.clone())) };
+        let planned = pb::PlannedRequest { what: Some(What::CreateService(create.clone())), preview: false };
         let plan = pb::Plan { request: Some(planned.clone()), ..Default::default() };
         let apply = pb::ApplyPlanRequest { plan: plan.encode_to_vec().into() };
         [

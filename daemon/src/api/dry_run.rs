@@ -8,7 +8,7 @@ use prost::Message;
 use rswarm_base::clock;
 use rswarm_control::PayloadId;
 use rswarm_control::admission::{Request as AdmissionRequest, RequestResult, authorize, find_file_object};
-use rswarm_control::report::dry_run::DryRunOutcome;
+use rswarm_control::report::dry_run::{DiffDepth, DryRunOutcome};
 use rswarm_control::rules::access::View;
 use rswarm_control::state::{RequestId, State, UNREFERENCED_PAYLOAD_TTL};
 use rswarm_proto::v1 as pb;
@@ -24,14 +24,20 @@ impl Control {
         origin_node: &str,
         request: pb::PlannedRequest,
     ) -> Result<pb::DryRunResult, Status> {
+        let depth = if request.preview { DiffDepth::Preview } else { DiffDepth::Complete };
         let mut message = wire::planned_message(request)?;
         let view = self.read_linearizable().await?;
         let prepared =
             self.prepare(Purpose::DryRun, origin_node, &view, wire::parse(message.clone())?).await?;
         let state = self.unrestricted_state()?;
-        let (outcome, warnings) = self.simulate_with_warnings(&prepared).await?;
-        wire::copy_resolved(&prepared.request, &mut message);
-        let response = dry_run_response(&self.view_of(&state)?, message, &outcome);
+        let (outcome, warnings) = self.simulate_with_warnings(&prepared, depth).await?;
+        let response = match depth {
+            DiffDepth::Preview => pb::DryRunResult { index: state.applied_index(), ..(&outcome).into() },
+            DiffDepth::Complete => {
+                wire::copy_resolved(&prepared.request, &mut message);
+                dry_run_response(&self.view_of(&state)?, message, &outcome)
+            }
+        };
         Ok(pb::DryRunResult { warnings: [prepared.resolved.warnings, warnings].concat(), ..response })
     }
 
@@ -121,7 +127,7 @@ pub(super) fn dry_run_response(state: &View, message: What, outcome: &DryRunOutc
         cluster: cluster_id(state),
         index,
         at_ms: clock::cluster_time_after(state.cluster_time()).0,
-        request: Some(pb::PlannedRequest { what: Some(message) }),
+        request: Some(pb::PlannedRequest { what: Some(message), preview: false }),
         outcome: Some(outcome.into()),
     };
     let encoded = plan.encode_to_vec();

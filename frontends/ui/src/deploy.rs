@@ -60,7 +60,7 @@ pub(super) async fn plan(State(mut client): State<Client>, body: Bytes) -> Resul
         ResolveImage::Always,
     )
     .await?;
-    let request = pb::PlannedRequest { what: Some(What::ApplySet(apply_set)) };
+    let request = pb::PlannedRequest { what: Some(What::ApplySet(apply_set)), preview: false };
     let response = client.diagnostics.dry_run(request).await?.into_inner();
     let reply = json!({
         "remarks": warnings,

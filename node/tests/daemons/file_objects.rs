@@ -201,7 +201,7 @@ fn a_plan_references_a_secret_without_containing_it() {
     let payload = payload(node, CANARY);
     let request =
         pb::UpdateFileObjectRequest { kind, file_object: "key".into(), payload, ..Default::default() };
-    let planned = pb::PlannedRequest { what: Some(What::UpdateFileObject(request)) };
+    let planned = pb::PlannedRequest { what: Some(What::UpdateFileObject(request)), preview: false };
     let dry_run = node.call(async |mut client| client.diagnostics.dry_run(planned).await);
     let plan = dry_run.expect("the request is accepted").into_inner().plan;
     assert!(!contains(&plan, CANARY), "the plan shows the secret");

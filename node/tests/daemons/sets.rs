@@ -48,7 +48,7 @@ fn a_set_is_planned_applied_and_pruned_atomically() {
     let node = &nodes[1];
     let set = shop(vec![service("shop_db", "rswarm/demo", &[]), service("shop_web", "rswarm/demo", &[])]);
 
-    let planned = pb::PlannedRequest { what: Some(What::ApplySet(set.clone())) };
+    let planned = pb::PlannedRequest { what: Some(What::ApplySet(set.clone())), preview: false };
     let dry_run = node.call(async |mut client| client.diagnostics.dry_run(planned).await);
     let dry_run = dry_run.expect("the request is accepted").into_inner();
     assert!(dry_run.settled && dry_run.places.len() == 2, "{dry_run:?}");

@@ -46,6 +46,15 @@ pub struct DryRunOutcome {
     pub converges: bool,
 }
 
+/// How much [`DryRunOutcome::differences`] says about the services that are added or removed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DiffDepth {
+    /// Every field, which a saved plan needs to detect drift.
+    Complete,
+    /// One entry for each service. Listing the fields would take half of the time of a new stack's dry run.
+    Preview,
+}
+
 /// The node of a slot before and after the request.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SlotPlacement {
@@ -109,7 +118,7 @@ pub fn simulate_as(
     // A plan lists what will be pruned, even behind a canary or a migration whose end it cannot predict.
     let at_once = request.pruning_at_once();
     let (changes, response) = admit_as(state, caller, None, at_once.as_ref().unwrap_or(request), now)?;
-    Ok((simulate_changes(state, caller, changes, now, is_abandoned)?, response))
+    Ok((simulate_changes(state, caller, changes, DiffDepth::Complete, now, is_abandoned)?, response))
 }
 
 /// Like [`simulate_as`], for a request whose admission has produced `changes`.
@@ -117,19 +126,22 @@ pub fn simulate_admitted(
     state: &State,
     caller: &Caller,
     (request, changes): (&Request, Vec<Change>),
+    depth: DiffDepth,
     now: Timestamp,
     is_abandoned: &dyn Fn() -> bool,
 ) -> Result<DryRunOutcome, Rejection> {
-    if request.pruning_at_once().is_some() {
-        return simulate_as(state, caller, request, now, is_abandoned).map(|(outcome, _)| outcome);
-    }
-    simulate_changes(state, caller, changes, now, is_abandoned)
+    let changes = match request.pruning_at_once() {
+        Some(at_once) => admit_as(state, caller, None, &at_once, now)?.0,
+        None => changes,
+    };
+    simulate_changes(state, caller, changes, depth, now, is_abandoned)
 }
 
 fn simulate_changes(
     state: &State,
     caller: &Caller,
     changes: Vec<Change>,
+    depth: DiffDepth,
     now: Timestamp,
     is_abandoned: &dyn Fn() -> bool,
 ) -> Result<DryRunOutcome, Rejection> {
@@ -163,7 +175,7 @@ fn simulate_changes(
     });
     let settled = finished && affected.iter().all(|service| has_converged(end, *service));
     let differences =
-        new_names::replace_ids_with_names(state, &requested, spec_differences(state, &requested));
+        new_names::replace_ids_with_names(state, &requested, spec_differences(state, &requested, depth));
     Ok(DryRunOutcome {
         changes: changes::object_changes(state, &requested, &differences),
         differences,
@@ -177,17 +189,7 @@ fn simulate_changes(
 impl DryRunOutcome {
     /// Lists the change of an object without its values.
     pub fn add_object(&mut self, object: String, action: changes::ChangeKind) {
-        let (before, after) = match action {
-            changes::ChangeKind::Add => ("", "declared"),
-            changes::ChangeKind::Change => ("different", "declared"),
-            changes::ChangeKind::Remove => ("declared", ""),
-        };
-        self.differences.push(Difference {
-            of: object.clone(),
-            path: String::new(),
-            before: before.into(),
-            after: after.into(),
-        });
+        self.differences.push(object_difference(object.clone(), action));
         self.changes.push(changes::ObjectChange { object, action, values: Vec::new() });
     }
 
@@ -238,6 +240,16 @@ impl DryRunOutcome {
         let missing = changed.find(|placement| !names.contains(placement.name.as_str()))?;
         Some(format!("{} would no longer be affected", missing.name))
     }
+}
+
+/// The change of a whole object, without its values.
+fn object_difference(object: String, action: changes::ChangeKind) -> Difference {
+    let (before, after) = match action {
+        changes::ChangeKind::Add => ("", "declared"),
+        changes::ChangeKind::Change => ("different", "declared"),
+        changes::ChangeKind::Remove => ("declared", ""),
+    };
+    Difference { of: object, path: String::new(), before: before.into(), after: after.into() }
 }
 
 fn describe_mismatch(planned: &[Difference], now: &[Difference]) -> Option<String> {
@@ -308,8 +320,27 @@ fn affected_services(
     ids
 }
 
+/// The differences between two versions of a service's spec.
+fn service_differences(
+    old: Option<ServiceSpec>,
+    new: Option<ServiceSpec>,
+    depth: DiffDepth,
+) -> Vec<Difference> {
+    let Some(spec) = new.as_ref().or(old.as_ref()).filter(|_| old != new) else { return Vec::new() };
+    let object = format!("service {}", spec.name);
+    match (depth, &old, &new) {
+        (DiffDepth::Preview, None, _) => vec![object_difference(object, changes::ChangeKind::Add)],
+        (DiffDepth::Preview, _, None) => vec![object_difference(object, changes::ChangeKind::Remove)],
+        _ => {
+            let mut differences = difference::diff_values(&object, old.as_ref(), new.as_ref());
+            differences.retain(|difference| !file_objects::is_payload_path(&difference.path));
+            differences
+        }
+    }
+}
+
 /// The differences in the specs of all objects.
-fn spec_differences(before: &State, requested: &State) -> Vec<Difference> {
+fn spec_differences(before: &State, requested: &State, depth: DiffDepth) -> Vec<Difference> {
     let mut differences = Vec::new();
     let mut services = before.service_ids();
     services.extend(requested.service_ids());
@@ -317,17 +348,7 @@ fn spec_differences(before: &State, requested: &State) -> Vec<Difference> {
     for id in services {
         let old = comparable_spec(before, id);
         let new = comparable_spec(requested, id);
-        if old != new {
-            let name =
-                new.as_ref().or(old.as_ref()).map_or(String::new(), |spec: &ServiceSpec| spec.name.clone());
-            let service_differences =
-                difference::diff_values(&format!("service {name}"), old.as_ref(), new.as_ref());
-            differences.extend(
-                service_differences
-                    .into_iter()
-                    .filter(|difference| !file_objects::is_payload_path(&difference.path)),
-            );
-        }
+        differences.extend(service_differences(old, new, depth));
     }
     let networks = |state: &State| state.networks().map(|network| network.id).collect::<BTreeSet<_>>();
     for id in &networks(before) | &networks(requested) {

@@ -31,6 +31,31 @@ fn run(testbed: &mut Testbed) {
 }
 
 #[test]
+fn a_preview_shows_the_same_as_a_complete_dry_run() {
+    let mut testbed = testbed(2, 1024);
+    testbed.service(spec("old", 1));
+    run(&mut testbed);
+    let root = Caller::root();
+    let create = Request::CreateService { spec: spec("web", 2), networks: Vec::new() };
+    let remove = Request::RemoveService { service: "old".into() };
+
+    for (request, expected) in [(create, "+ service web declared"), (remove, "- service old declared")] {
+        let (complete, _) = simulate(&testbed.state, &request, testbed.now).expect("it is admitted");
+        let (changes, _) =
+            admit_as(&testbed.state, &root, None, &request, testbed.now).expect("it is admitted");
+        let admitted = (&request, changes);
+        let preview =
+            simulate_admitted(&testbed.state, &root, admitted, DiffDepth::Preview, testbed.now, &|| false);
+        let preview = preview.expect("it is simulated");
+
+        let differences: Vec<String> = preview.differences.iter().map(ToString::to_string).collect();
+        assert_eq!(differences, [expected]);
+        assert!(complete.differences.len() > 1);
+        assert_eq!(DryRunOutcome { differences: complete.differences.clone(), ..preview }, complete);
+    }
+}
+
+#[test]
 fn every_changed_field_is_reported_by_its_path() {
     let mut old = with_task(spec("web", 2), |task| {
         task.containers[0].args = vec!["a: b".into(), "c".into()];

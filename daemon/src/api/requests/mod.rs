@@ -11,7 +11,7 @@ use rswarm_base::background::DRY_RUNS;
 use rswarm_base::clock;
 use rswarm_control::admission::{self, Request, RequestResult};
 use rswarm_control::leader::rollout::RequestCommit;
-use rswarm_control::report::dry_run::{DryRunOutcome, change_warnings, simulate_admitted};
+use rswarm_control::report::dry_run::{DiffDepth, DryRunOutcome, change_warnings, simulate_admitted};
 use rswarm_control::rules::access::View;
 use rswarm_control::state::{RequestId, State};
 use rswarm_proto::v1::declared_set::ResolveImage;
@@ -133,13 +133,14 @@ impl Control {
 
     /// Predicts what committing the request would do.
     pub(super) async fn simulate(&self, prepared: &Prepared) -> Result<DryRunOutcome, Status> {
-        self.simulate_with_warnings(prepared).await.map(|(outcome, _)| outcome)
+        self.simulate_with_warnings(prepared, DiffDepth::Complete).await.map(|(outcome, _)| outcome)
     }
 
     /// Like [`Self::simulate`], with the warnings that the response to the request would have.
     pub(super) async fn simulate_with_warnings(
         &self,
         prepared: &Prepared,
+        depth: DiffDepth,
     ) -> Result<(DryRunOutcome, Vec<String>), Status> {
         let request = prepared.proposal().clone();
         let batched_request = prepared.batch.as_ref().map(|_| prepared.request.clone());
@@ -155,7 +156,7 @@ impl Control {
             let submitted = batched_request.as_ref().unwrap_or(&request);
             let warnings = change_warnings(&state, submitted, changes.clone(), now);
             let is_abandoned = || abandoned.is_cancelled();
-            let outcome = simulate_admitted(&state, &caller, (&request, changes), now, &is_abandoned);
+            let outcome = simulate_admitted(&state, &caller, (&request, changes), depth, now, &is_abandoned);
             outcome.map(|outcome| (outcome, warnings))
         });
         let result =

@@ -164,7 +164,9 @@ impl Control {
     }
 
     async fn plan_request(&self, request: What) -> Result<pb::DryRunResult, Blocker> {
-        self.plan(&(self.local_node_id)(), pb::PlannedRequest { what: Some(request) }).await.map_err(blocker)
+        self.plan(&(self.local_node_id)(), pb::PlannedRequest { what: Some(request), preview: false })
+            .await
+            .map_err(blocker)
     }
 }
 

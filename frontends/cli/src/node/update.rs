@@ -121,7 +121,7 @@ impl Update {
 /// Previews how a drain affects the node's tasks, with warnings. Empty if the manager does not respond in time,
 /// because the drain can proceed without a preview.
 async fn drain_preview(client: &mut Client, request: &pb::UpdateNodeRequest) -> (String, Vec<String>) {
-    let request = pb::PlannedRequest { what: Some(What::UpdateNode(request.clone())) };
+    let request = pb::PlannedRequest { what: Some(What::UpdateNode(request.clone())), preview: true };
     match tokio::time::timeout(DRY_RUN_TIMEOUT, client.diagnostics.dry_run(request)).await {
         Ok(Ok(plan)) => {
             (dry_run::format_task_changes(plan.get_ref()).unwrap_or_default(), plan.into_inner().warnings)

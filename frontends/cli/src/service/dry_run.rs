@@ -54,7 +54,7 @@ impl DryRun {
 
     /// Prints the effects that a request would have.
     pub async fn print_plan(&self, cx: &mut Context, client: &mut Client, operation: What) -> Result<()> {
-        let request = pb::PlannedRequest { what: Some(operation) };
+        let request = pb::PlannedRequest { what: Some(operation), preview: !self.writes_plan_file() };
         let plan = client.diagnostics.dry_run(request).await.into_message()?;
         self.print_and_save_plan(cx, client, plan).await
     }

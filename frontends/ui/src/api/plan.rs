@@ -277,8 +277,11 @@ impl Plan {
         client: &mut Client,
         operation: What,
     ) -> Result<pb::DryRunResult> {
-        let result =
-            client.diagnostics.dry_run(pb::PlannedRequest { what: Some(operation) }).await?.into_inner();
+        let result = client
+            .diagnostics
+            .dry_run(pb::PlannedRequest { what: Some(operation), preview: false })
+            .await?
+            .into_inner();
         self.add_diff(plan_diff(&result));
         self.add_text(&format_task_changes(&result)?);
         self.add_text(&volume_move_lines(client, &result).await.join("\n"));

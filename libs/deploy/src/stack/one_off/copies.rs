@@ -88,7 +88,7 @@ async fn needs_copy(client: &mut Client, stack: &str, draft: &FileObjectDraft) -
         )
         .await?;
         let what = Some(pb::planned_request::What::ApplySet(set));
-        return match client.diagnostics.dry_run(pb::PlannedRequest { what }).await {
+        return match client.diagnostics.dry_run(pb::PlannedRequest { what, preview: true }).await {
             // As during a canary, which admits no change.
             Err(status) if status.code() == tonic::Code::FailedPrecondition => Ok(true),
             plan => Ok(!plan.into_message()?.changes.is_empty()),
