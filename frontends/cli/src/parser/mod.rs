@@ -38,6 +38,8 @@ pub fn parse<P: Parser>(args: impl IntoIterator<Item = OsString>) -> Result<P, E
         }
         P::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut root))
     });
+    // Freeing the definitions of all commands takes longer than parsing, and a process parses only once.
+    std::mem::forget(root);
     parsed.map_err(|error| {
         let base_command = help::with_help_text(P::command());
         tips::replace(without_flag_values(error, &base_command, &args), &base_command, &args)

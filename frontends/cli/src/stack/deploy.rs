@@ -15,6 +15,7 @@ use rswarm_deploy::stack::builtin::BuiltinStack;
 use rswarm_deploy::stack::project::reject_namespace_prefix;
 use rswarm_deploy::stack::{Caller, ConflictAction, Options, Prepared, ResolveImage, prepare};
 use rswarm_formats::files::set::DeployMode;
+use rswarm_proto::v1::apply_set_response::Done;
 use rswarm_proto::v1::planned_request::What;
 use std::io::Write as _;
 use std::path::PathBuf;
@@ -115,12 +116,13 @@ impl Deploy {
         let builtin = source.builtin;
 
         let settings = options.settings(cx, mode, BuildPolicy::RequireImage);
-        let Prepared { declared_set, mut client, services, unbuilt, .. } =
+        let Prepared { declared_set, mut client, unbuilt, .. } =
             prepare(&mut options.frontend(cx, Progress::Auto), source, &name, settings).await?;
         let deployment = async {
             let Some(response) = options.submit(cx, &mut client, declared_set).await? else { return Ok(()) };
+            let changed = changed_services(&response);
             print_results_and_wait(cx, &mut client, response, &options.wait).await?;
-            warn_about_ephemeral_volumes(cx, &mut client, &services).await?;
+            warn_about_ephemeral_volumes(cx, &mut client, &changed).await?;
             options.print_next_step(cx, builtin, &name)
         };
         match deployment.await {
@@ -174,6 +176,13 @@ impl DeployOptions {
         }
         Ok(())
     }
+}
+
+/// The names of the services that a deployment has created or updated.
+fn changed_services(response: &pb::ApplySetResponse) -> Vec<String> {
+    let services = response.objects.iter().filter(|object| object.kind == "service");
+    let changed = services.filter(|service| matches!(service.done(), Done::Created | Done::Updated));
+    changed.map(|service| service.name.clone()).collect()
 }
 
 /// Where the command runs, as seen from the daemon.
