@@ -67,11 +67,17 @@ impl ServiceCache {
         self.cache.hasher.hash_one((self.networks, status, service_bytes(service))).into()
     }
 
-    /// The cache key of a service from a snapshot of the cluster state. Hashing the pointer is enough, because changing
-    /// or masking a service allocates a new `Arc`.
-    pub(crate) fn key_by_pointer(&self, service: &Arc<Service>, status: Option<&pb::ServiceStatus>) -> Key {
+    /// The JSON of a service from a snapshot of the cluster state, from the cache or from `serialize`. Hashing the
+    /// pointer is enough, because changing or masking a service allocates a new `Arc`.
+    pub(crate) fn get_by_pointer(
+        &self,
+        service: &Arc<Service>,
+        status: Option<&pb::ServiceStatus>,
+        serialize: impl FnOnce() -> String,
+    ) -> Arc<str> {
         let hash = self.cache.hasher.hash_one((self.networks, status, Arc::as_ptr(service)));
-        Key { hash, _service: Arc::downgrade(service) }
+        let cached = self.get(&hash.into());
+        cached.unwrap_or_else(|| self.add(Key { hash, _service: Arc::downgrade(service) }, serialize()))
     }
 
     /// The JSON of a service, if it is cached.

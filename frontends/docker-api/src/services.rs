@@ -40,12 +40,13 @@ pub(crate) async fn list(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
 fn render_from_view(view: &View, filters: &Filters, with_status: bool) -> Vec<Value> {
     let networks = crate::networks::all_networks(view);
     let cache = ServiceCache::for_networks(&networks);
-    let rendered = view.services().filter(|service| passes_filters(filters, service)).map(|service| {
+    // Without filters, a cached service is not even read, which avoids a CPU cache miss for each.
+    let matching = view.services().filter(|service| filters.is_empty() || passes_filters(filters, service));
+    let rendered = matching.map(|service| {
         let status = with_status.then(|| pb::ServiceStatus::from(convergence::task_counts(view, service)));
-        let key = cache.key_by_pointer(service, status.as_ref());
-        cache
-            .get(&key)
-            .unwrap_or_else(|| cache.add(key, serialize_service(service, status.as_ref(), &networks)))
+        cache.get_by_pointer(service, status.as_ref(), || {
+            serialize_service(service, status.as_ref(), &networks)
+        })
     });
     rendered.map(|json| Struct::from_json("Service", json).into()).collect()
 }

@@ -9,6 +9,9 @@ use std::fmt::{self, Write};
 use std::sync::Arc;
 use std::time::Duration;
 
+/// Most structures have at most this many fields.
+const USUAL_FIELD_COUNT: usize = 8;
+
 /// A value to print.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Value {
@@ -53,7 +56,7 @@ struct Field {
 impl Struct {
     /// A structure without fields; `kind` names it in errors.
     pub fn new(kind: impl Into<Cow<'static, str>>) -> Self {
-        Self { kind: kind.into(), fields: Vec::new(), serialized: None }
+        Self { kind: kind.into(), fields: Vec::with_capacity(USUAL_FIELD_COUNT), serialized: None }
     }
 
     /// A structure from pre-serialized JSON. It only supports compact JSON output: templates see no fields.
@@ -195,7 +198,8 @@ impl Value {
             }
             Self::Map(values) => {
                 write_block(out, indent, ['{', '}'], values.iter(), |out, (key, value), inner_indent| {
-                    write_entry(out, key, value, inner_indent)
+                    write_quoted(out, key)?;
+                    write_after_key(out, value, inner_indent)
                 })
             }
             Self::Struct(Struct { serialized: Some(json), .. }) => out.write_str(json),
@@ -203,7 +207,8 @@ impl Value {
                 let rendered =
                     object.fields.iter().filter(|field| field.is_always_shown || !field.value.is_blank());
                 write_block(out, indent, ['{', '}'], rendered, |out, field, inner_indent| {
-                    write_entry(out, &field.name, &field.value, inner_indent)
+                    write_field_name(out, field)?;
+                    write_after_key(out, &field.value, inner_indent)
                 })
             }
         }
@@ -217,15 +222,28 @@ impl Value {
     }
 }
 
-fn write_entry(out: &mut String, key: &str, value: &Value, indent: Option<usize>) -> fmt::Result {
-    write_quoted(out, key)?;
+/// Names that are literals in the code need no escaping.
+fn write_field_name(out: &mut String, field: &Field) -> fmt::Result {
+    let Cow::Borrowed(name) = field.name else { return write_quoted(out, &field.name) };
+    debug_assert!(!name.bytes().any(is_special), "the field name {name:?} needs escaping");
+    out.push('"');
+    out.push_str(name);
+    out.push('"');
+    Ok(())
+}
+
+/// Whether a byte needs escaping in a JSON string.
+fn is_special(byte: u8) -> bool {
+    (byte < b' ') | (byte == b'"') | (byte == b'\\')
+}
+
+fn write_after_key(out: &mut String, value: &Value, indent: Option<usize>) -> fmt::Result {
     out.push_str(if indent.is_some() { ": " } else { ":" });
     value.json(out, indent)
 }
 
 /// Writes a JSON string as `serde_json` does, but without a copy. Lists contain hundreds of thousands of strings.
 fn write_quoted(out: &mut String, text: &str) -> fmt::Result {
-    let is_special = |byte: u8| (byte < b' ') | (byte == b'"') | (byte == b'\\');
     out.push('"');
     let mut rest = text;
     // Few strings need escaping. A branchless scan lets the CPU check many bytes at once.
