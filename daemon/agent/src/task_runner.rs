@@ -24,7 +24,7 @@ use rswarm_control::rules::template::Placeholders;
 use rswarm_control::rules::volume_copies::MoveImage;
 use rswarm_control::worker::Observation;
 use rswarm_netoverlay::table::NetworkId;
-use rswarm_netoverlay::{AttachRequest, Overlay};
+use rswarm_netoverlay::{AttachRequest, Overlay, PendingAttachment};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -119,7 +119,6 @@ impl TaskRunner {
         payloads: &super::payloads::OpenPayloads,
         progress: ProgressCallback<'_>,
     ) -> Result<()> {
-        let id = assigned_task.id.container(index).to_string();
         let sandbox = assigned_task.id.to_string();
         let task = &*assigned_task.for_container(index);
         let spec = &task.spec.containers[0];
@@ -134,14 +133,17 @@ impl TaskRunner {
             .pull(&task.service_name, &image_request)
             .await
             .map_err(|error| PullError(format!("{error:#}")))?;
-        let store = self.images.clone();
-        let holder = image_lease_holder(&id);
-        let held = image.clone();
-        let (config, lower) = run_blocking(move || {
-            store.acquire_lease(&holder, &held)?;
-            Ok((store.config(&held)?, store.layer_dirs(&held)?))
-        })
-        .await?;
+        let describing = self.describe_container(assigned_task, index, image, payloads, progress);
+        let joining = self.join_networks(&sandbox, spec, attachments.clone());
+        let (described, joined) = tokio::join!(describing, joining);
+        let (mut request, config) = match described {
+            Ok(described) => described,
+            Err(error) => {
+                let _ = self.remove(task.id).await;
+                return Err(error);
+            }
+        };
+        let joined = joined?;
         let mut labels = labels(task, &attachments);
         if spec.role != ContainerRole::Init {
             labels.extend(super::health::labels(spec, &config));
@@ -155,28 +157,7 @@ impl TaskRunner {
         let servers = spec.options.dns.servers.iter().enumerate();
         labels.extend(servers.map(|(order, server)| (format!("{DNS_LABEL}{order:03}"), server.to_string())));
         labels.extend(task_sockets::labels(spec));
-        let files = self.build_memory_files(task, payloads)?;
-        let mut request = self.build_container_request(&id, task, spec, &config, lower)?;
-        request.sandbox = assigned_task.spec.is_group().then(|| sandbox.clone());
-        let resolv_conf = tokio::fs::read_to_string("/etc/resolv.conf").await.unwrap_or_default();
-        super::profile::apply(&spec.options, self.address, &resolv_conf, &mut request);
-        request.limits = resolve_limits(task, progress).await?;
-        self.add_cdi_devices(task, spec, &mut request, progress).await?;
-        await_paths(request.host_paths(), progress).await;
-        let machine = rswarm_base::machine::hostname();
-        for path in &task.storage.create_paths {
-            host_paths::create(Placeholders::new(task, &self.node, &machine).expand(path)).await?;
-        }
         let addresses: Vec<_> = attachments.iter().map(|(_, address)| *address).collect();
-        let joined = if spec.options.host_network {
-            None
-        } else {
-            let joined = self
-                .overlay
-                .join(build_attach_request(&sandbox, attachments, &spec.options.dns.servers))
-                .await;
-            Some(joined.context("cannot join the task's networks")?)
-        };
         if let Some(joined) = joined.as_ref().filter(|_| index == 0 && spec.options.one_address) {
             joined.merge_addresses(addresses).await.context("cannot give the task one address")?;
         }
@@ -185,7 +166,6 @@ impl TaskRunner {
         request.lease_duration = task.spec.is_fenced().then_some(LEASE_GRACE);
         request.netns = joined.as_ref().map(|joined| joined.netns.clone());
         request.labels = labels;
-        request.memory_files = files;
         let held = self.prepare_volumes(task, spec, &config, &mut request, progress).await?;
         let served = async {
             match joined {
@@ -201,6 +181,56 @@ impl TaskRunner {
             let _ = self.remove(task.id).await;
         }
         result
+    }
+
+    /// Leases a container's image, and builds its request without labels, networks and volumes.
+    async fn describe_container(
+        &self,
+        assigned_task: &AssignedTask,
+        index: usize,
+        image: image::Image,
+        payloads: &super::payloads::OpenPayloads,
+        progress: ProgressCallback<'_>,
+    ) -> Result<(ContainerRequest, ImageConfig)> {
+        let id = assigned_task.id.container(index).to_string();
+        let task = &*assigned_task.for_container(index);
+        let spec = &task.spec.containers[0];
+        let store = self.images.clone();
+        let holder = image_lease_holder(&id);
+        let (config, lower) = run_blocking(move || {
+            store.acquire_lease(&holder, &image)?;
+            Ok((store.config(&image)?, store.layer_dirs(&image)?))
+        })
+        .await?;
+
+        let files = self.build_memory_files(task, payloads)?;
+        let mut request = self.build_container_request(&id, task, spec, &config, lower)?;
+        request.memory_files = files;
+        request.sandbox = assigned_task.spec.is_group().then(|| assigned_task.id.to_string());
+        let resolv_conf = tokio::fs::read_to_string("/etc/resolv.conf").await.unwrap_or_default();
+        super::profile::apply(&spec.options, self.address, &resolv_conf, &mut request);
+        request.limits = resolve_limits(task, progress).await?;
+        self.add_cdi_devices(task, spec, &mut request, progress).await?;
+        await_paths(request.host_paths(), progress).await;
+        let machine = rswarm_base::machine::hostname();
+        for path in &task.storage.create_paths {
+            host_paths::create(Placeholders::new(task, &self.node, &machine).expand(path)).await?;
+        }
+        Ok((request, config))
+    }
+
+    /// Connects a task's sandbox to its networks; `None` if it uses the host's network.
+    async fn join_networks(
+        &self,
+        sandbox: &str,
+        spec: &ContainerSpec,
+        attachments: NetworkAddresses,
+    ) -> Result<Option<PendingAttachment>> {
+        if spec.options.host_network {
+            return Ok(None);
+        }
+        let request = build_attach_request(sandbox, attachments, &spec.options.dns.servers);
+        self.overlay.join(request).await.map(Some).context("cannot join the task's networks")
     }
 
     /// Starts a container, after refreshing its secrets and configs from `assigned`: the spec may have changed
