@@ -12,6 +12,9 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// A thread that worked for more than `1 / BUSY_DIVISOR` of the time keeps its memory, because it would need it again
 /// immediately. Handling only the heartbeats of a large cluster must stay below this fraction.
 const BUSY_DIVISOR: u32 = 2;
+/// How long a blocking thread waits for more work before it exits, which releases its memory. Waiting threads take
+/// turns, so with Tokio's default of 10 s, a check that runs every 2 s would keep five of them alive.
+const BLOCKING_KEEP_ALIVE: Duration = Duration::from_secs(3);
 
 static RELEASE_HOOK: OnceLock<fn()> = OnceLock::new();
 
@@ -25,13 +28,13 @@ pub fn set_release_hook(release: fn()) {
     let _ = RELEASE_HOOK.set(release);
 }
 
-/// Lets the worker threads of a runtime return memory while they are idle.
+/// Lets the threads of a runtime return memory while they are idle.
 pub fn watch(runtime: &mut Builder) -> &mut Builder {
     // Without optimization, the API's futures need more stack than Rust's default of 2 MiB.
     if cfg!(debug_assertions) {
         runtime.thread_stack_size(8 << 20);
     }
-    runtime.on_thread_unpark(resume).on_thread_park(pause)
+    runtime.thread_keep_alive(BLOCKING_KEEP_ALIVE).on_thread_unpark(resume).on_thread_park(pause)
 }
 
 fn resume() {
