@@ -121,6 +121,9 @@ pub(crate) type Metrics = RaftMetrics<Types>;
 
 /// Minimum time between status updates, unless the leader, a vote or the membership changes.
 const PUBLISH_INTERVAL_MIN: Duration = Duration::from_millis(10);
+/// The most changes of an idle log's metrics within [`PUBLISH_INTERVAL_MIN`]: a tick of openraft, and a heartbeat or its
+/// responses.
+const IDLE_CHANGES_MAX: u32 = 4;
 
 /// Converts openraft's metrics to statuses until openraft stops. Runs as a task.
 pub(crate) async fn publish(
@@ -134,7 +137,8 @@ pub(crate) async fn publish(
     let mut members = MemberCache::default();
     let mut stalls = crate::stall::StallDetector::new(stall, Instant::now());
     let mut membership = 0;
-    let mut polled_at = tokio::time::Instant::now();
+    let mut burst_started_at = tokio::time::Instant::now();
+    let mut burst_polls = 0;
     loop {
         let now = metrics.current();
         let mut next = members.status(&now);
@@ -155,10 +159,14 @@ pub(crate) async fn publish(
         next.reverted = context.revert_guard.is_reverted();
         next.superseded = context.superseded_by();
         let is_changed = status.send_if_modified(|status| status.replace_with(next));
-        // Throttle polling only under load, when the metrics change several times per entry or read. An idle cluster
-        // has only two changes per heartbeat, and a timer for each would cost more than the poll itself.
-        let before = std::mem::replace(&mut polled_at, tokio::time::Instant::now());
-        if is_changed || before.elapsed() < PUBLISH_INTERVAL_MIN {
+        // Throttle polling only under load, when the metrics change several times per entry or read. In an idle
+        // cluster, waking up for the timer would cost more than the polls that it saves.
+        if burst_started_at.elapsed() >= PUBLISH_INTERVAL_MIN {
+            burst_started_at = tokio::time::Instant::now();
+            burst_polls = 0;
+        }
+        burst_polls += 1;
+        if is_changed || burst_polls > IDLE_CHANGES_MAX {
             tokio::select! {
                 () = sleep(PUBLISH_INTERVAL_MIN) => {}
                 // An error means that openraft has stopped, which is detected below.

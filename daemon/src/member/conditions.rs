@@ -132,7 +132,9 @@ pub(super) async fn monitor_conditions(member: Arc<Member>) {
     // The first report replaces the previous daemon's conditions, so it must already include any disk pressure.
     let routes = routes::read().await.unwrap_or_default();
     member.conditions.findings().routes = routes;
-    check_disks(member).await;
+    let marker = member.host_services().config.state_dir.join(DISK_PRESSURE_MARKER);
+    let mut is_marked = tokio::fs::metadata(&marker).await.is_ok();
+    is_marked = check_disks(member, is_marked).await;
     send_host_report(member);
     publish(
         member,
@@ -142,7 +144,7 @@ pub(super) async fn monitor_conditions(member: Arc<Member>) {
     let disks = async {
         loop {
             sleep_coalesced(FAST_INTERVAL * 2).await;
-            check_disks(member).await;
+            is_marked = check_disks(member, is_marked).await;
         }
     };
     tokio::select! {
@@ -151,10 +153,10 @@ pub(super) async fn monitor_conditions(member: Arc<Member>) {
     }
 }
 
-async fn check_disks(member: &Member) {
+/// `is_marked` and the result say whether [`DISK_PRESSURE_MARKER`] exists, before and after the check.
+async fn check_disks(member: &Member, is_marked: bool) -> bool {
     let config = &member.host_services().config;
     let marker = config.state_dir.join(DISK_PRESSURE_MARKER);
-    let is_marked = tokio::fs::metadata(&marker).await.is_ok();
     let was_full = is_marked || member.conditions().iter().any(|condition| condition.kind() == Kind::Disk);
     let disks = disk::measure_disks(config).await;
     let full: Vec<_> = disks
@@ -162,13 +164,19 @@ async fn check_disks(member: &Member) {
         .filter_map(|(path, usage)| disk::pressure_condition(path, *usage, config.disk_thresholds, was_full))
         .collect();
 
-    // After an error, as on a disk without inodes, the next check tries again.
-    if full.is_empty() && is_marked {
-        let _ = tokio::fs::remove_file(&marker).await;
-    } else if !full.is_empty() && !is_marked {
-        let _ = tokio::fs::write(&marker, b"").await;
+    let is_full = !full.is_empty();
+    let mut is_now_marked = is_marked;
+    if is_full != is_marked {
+        // After an error, as on a disk without inodes, the next check tries again.
+        let _ = if is_full {
+            tokio::fs::write(&marker, b"").await
+        } else {
+            tokio::fs::remove_file(&marker).await
+        };
+        is_now_marked = tokio::fs::metadata(&marker).await.is_ok();
     }
     publish(member, "disk", full);
+    is_now_marked
 }
 
 async fn watch_daemon(member: &Member) {
