@@ -5,6 +5,9 @@ use crate::reply::{CHUNK_BYTES, CHUNK_CAPACITY, Reply};
 use bytes::Bytes;
 use rswarm_formats::docker::value::Value;
 
+/// A list with more objects starts with the buffer for a whole chunk, instead of copying its text as that grows.
+const SHORT_LIST_MAX: usize = 200;
+
 /// A JSON array that is serialized incrementally, in chunks.
 struct ChunkedJsonArray<I> {
     values: I,
@@ -17,8 +20,12 @@ struct ChunkedJsonArray<I> {
 impl Reply {
     /// A list of objects in Docker's JSON.
     pub(crate) fn list(values: impl Iterator<Item = Value> + Send + 'static) -> Self {
-        let mut list =
-            ChunkedJsonArray { values, chunk: "[".to_owned(), has_items: false, is_complete: false };
+        let (_, count_max) = values.size_hint();
+        let is_short = count_max.is_some_and(|count| count <= SHORT_LIST_MAX);
+        let mut chunk = String::with_capacity(if is_short { 0 } else { CHUNK_CAPACITY });
+        chunk.push('[');
+
+        let mut list = ChunkedJsonArray { values, chunk, has_items: false, is_complete: false };
         list.write();
         if list.is_complete {
             return Self::with_content_type("application/json", list.chunk);

@@ -8,7 +8,7 @@ use rswarm_control::NetworkId;
 use rswarm_control::model::{Network, Service};
 use rswarm_proto::convert::service_bytes;
 use rswarm_proto::v1 as pb;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::hash::{BuildHasher, RandomState};
 use std::sync::{Arc, LazyLock, Mutex, PoisonError, Weak};
 
@@ -42,9 +42,9 @@ struct Cache {
 /// A two-generation cache. When full, the young generation replaces the old. A hit makes an entry young again.
 #[derive(Default)]
 struct Generations {
-    young: BTreeMap<u64, (Key, Arc<str>)>,
+    young: HashMap<u64, (Key, Arc<str>)>,
     young_bytes: usize,
-    old: BTreeMap<u64, (Key, Arc<str>)>,
+    old: HashMap<u64, (Key, Arc<str>)>,
 }
 
 /// A view of the cache for one set of networks, because the JSON of virtual IPs depends on the networks.
