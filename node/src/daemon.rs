@@ -85,6 +85,7 @@ pub fn run_in_foreground(flags: Flags, socket: PathBuf) -> ExitCode {
             tokio::select! {
                 ended = rswarm::daemon::run(config, sender, remote_sender, export_problems) => ended,
                 _ = http_apis => unreachable!("never completes"),
+                never = idle_memory::release_periodically() => match never {},
             }
         });
         // Use a timeout, because dropping the runtime would wait for threads that are blocked on a hung file system.

@@ -3,6 +3,7 @@
 //! The runtime's code for a task is about 5 KB, and is monomorphized for each future type and each kind of scheduler.
 //! Boxing gives all futures with the same output the same type, which reduces the binary size.
 
+use crate::idle_memory;
 use futures_util::future::BoxFuture;
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
@@ -15,9 +16,9 @@ pub fn spawn<T: Send + 'static>(work: impl Future<Output = T> + Send + 'static) 
     tokio::spawn(work)
 }
 
-/// [`tokio::task::spawn_blocking`] with a boxed closure.
+/// [`tokio::task::spawn_blocking`] with a boxed closure. The thread returns free memory from time to time.
 pub fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
-    let work: Box<dyn FnOnce() -> T + Send> = Box::new(work);
+    let work: Box<dyn FnOnce() -> T + Send> = Box::new(|| idle_memory::run_watched(work));
     tokio::task::spawn_blocking(work)
 }
 

@@ -2,7 +2,9 @@
 //! releases it only while that thread keeps allocating. Without this, a daemon would hold its peak memory usage until
 //! it exits.
 
+use crate::timer::sleep_coalesced;
 use std::cell::Cell;
+use std::convert::Infallible;
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 use tokio::runtime::Builder;
@@ -37,6 +39,28 @@ pub fn watch(runtime: &mut Builder) -> &mut Builder {
     runtime.thread_keep_alive(BLOCKING_KEEP_ALIVE).on_thread_unpark(resume).on_thread_park(pause)
 }
 
+/// Runs work on a blocking thread, which has no hooks of its own. Frequent work keeps such a thread alive indefinitely.
+pub(crate) fn run_watched<T>(work: impl FnOnce() -> T) -> T {
+    resume();
+    let result = work();
+    pause();
+    result
+}
+
+/// Lets the thread that polls this future return memory, such as the one in `block_on`. Never completes.
+pub async fn release_periodically() -> Infallible {
+    loop {
+        sleep_coalesced(CHECK_INTERVAL).await;
+        release();
+    }
+}
+
+fn release() {
+    if let Some(release) = RELEASE_HOOK.get() {
+        release();
+    }
+}
+
 fn resume() {
     let now = Instant::now();
     BUSY_TIME
@@ -47,7 +71,7 @@ fn pause() {
     let now = Instant::now();
     let (work, is_due) = BUSY_TIME.get().unwrap_or(BusyTime::new(now)).pause(now);
     BUSY_TIME.set(Some(work));
-    if is_due && let Some(release) = RELEASE_HOOK.get() {
+    if is_due {
         release();
     }
 }

@@ -115,14 +115,16 @@ fn run_preallocator(
 
 /// Prepares the spare segment. An existing file is filled with zeros again, which takes no additional space.
 fn prepare_spare(path: &Path, segment_bytes: u64) -> io::Result<File> {
+    // A buffer on the heap would stay resident, because this thread allocates too rarely to release it.
+    static ZEROS: [u8; 256 << 10] = [0; 256 << 10];
+
     let mut options = OpenOptions::new();
     let file = options.create(true).truncate(false).read(true).write(true).mode(0o600).open(path)?;
     let fill = || -> io::Result<()> {
-        let zeros = vec![0; 256 << 10];
         let mut offset = 0;
         while offset < segment_bytes {
-            let len = (segment_bytes - offset).min(zeros.len() as u64);
-            file.write_all_at(&zeros[..len as usize], offset)?;
+            let len = (segment_bytes - offset).min(ZEROS.len() as u64);
+            file.write_all_at(&ZEROS[..len as usize], offset)?;
             offset += len;
         }
         file.set_len(segment_bytes)?;
