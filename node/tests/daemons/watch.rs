@@ -11,7 +11,9 @@ fn an_automatic_rollback_that_exposes_a_route_says_so() {
     let run = |command: &str| node.rswarm(&command.split(' ').collect::<Vec<_>>());
     run("service create --name web --http a.test --update-failure-action rollback rswarm/demo").success();
 
-    let update = run("service update --http-rm a.test --http-add a.test,allow=::1 --args invalid web");
+    // The sandbox shortens the default monitor period, so that the update could complete before its task exits.
+    let routes = "--http-rm a.test --http-add a.test,allow=::1";
+    let update = run(&format!("service update {routes} --update-monitor 30s --args invalid web"));
     for output in [update.err, run("status").out] {
         assert!(output.contains("a.test is now served without allow"), "{output}");
     }
