@@ -14,7 +14,6 @@ use rswarm_base::uploads::{self, Fetcher};
 use rswarm_containers::executor::{self, ContainerRequest, Executor};
 use rswarm_containers::image::{self, ImageConfig, Reference, RegistrySettings, Store};
 use rswarm_containers::volume::{self, VolumePin, VolumeStore};
-use rswarm_control::Timestamp;
 use rswarm_control::dispatch::assignment::AssignedTask;
 use rswarm_control::ids::{ContainerId, TaskId};
 use rswarm_control::model::{
@@ -68,8 +67,6 @@ pub type NetworkAddresses = Vec<(NetworkId, Ipv4Addr)>;
 const NETWORK_LABEL: &str = "rswarm.network.";
 const DNS_LABEL: &str = "rswarm.dns.";
 const DNS_PORT: u16 = 53;
-/// A container that starts this soon after its preparation does not check its host paths again.
-const PATH_CHECK_TTL: Duration = Duration::from_millis(100);
 pub use executor::{CREATED_LABEL, NAME_LABEL};
 
 /// The id of a task's first container in the executor.
@@ -251,9 +248,7 @@ impl TaskRunner {
         let container = self.executor.inspect(&id)?;
         self.api_sockets.open(&self.executor, &container).await?;
         // Check the bind mounts again, because their file systems may have hung since the container was prepared.
-        let has_mounts =
-            assigned.is_none_or(|task| task.spec.containers.iter().any(|spec| !spec.mounts.is_empty()));
-        if has_mounts && !is_just_prepared(&container.labels, rswarm_base::clock::now()) {
+        if assigned.is_none_or(|task| task.spec.containers.iter().any(|spec| !spec.mounts.is_empty())) {
             let bound = self.executor.bind_mounts(&id).await?;
             await_paths(bound.into_iter().map(|bound| bound.source).collect(), progress).await;
         }
@@ -575,12 +570,6 @@ fn parse_dns_servers(labels: &BTreeMap<String, String>) -> Vec<IpAddr> {
     dns_labels.filter_map(|(_, server)| server.parse().ok()).collect()
 }
 
-/// Whether the container with these labels was prepared so recently that the check of its host paths still holds.
-fn is_just_prepared(labels: &BTreeMap<String, String>, now: Timestamp) -> bool {
-    let created_at = labels.get(CREATED_LABEL).and_then(|text| text.parse().ok()).map(Timestamp);
-    created_at.is_some_and(|created_at| (created_at..created_at.after(PATH_CHECK_TTL)).contains(&now))
-}
-
 fn build_attach_request(container: &str, networks: NetworkAddresses, servers: &[IpAddr]) -> AttachRequest {
     let upstreams = servers.iter().map(|server| SocketAddr::from((*server, DNS_PORT))).collect();
     AttachRequest { sandbox: container.to_owned(), networks, upstreams }
@@ -601,15 +590,6 @@ mod tests {
         let spec = ContainerSpec { command: own(command), args: own(args), ..ContainerSpec::new("x") };
         let config = ImageConfig { entrypoint: own(&["/run"]), cmd: own(&["serve"]), ..Default::default() };
         super::request::command(&spec, &config).unwrap().join(" ")
-    }
-
-    #[test]
-    fn host_paths_are_checked_again_unless_the_container_was_just_prepared() {
-        let labels = BTreeMap::from([(CREATED_LABEL.to_owned(), "5000".to_owned())]);
-        assert!(is_just_prepared(&labels, Timestamp(5_020)));
-        assert!(!is_just_prepared(&labels, Timestamp(6_000)));
-        assert!(!is_just_prepared(&labels, Timestamp(4_990)), "the clock was set back");
-        assert!(!is_just_prepared(&BTreeMap::new(), Timestamp(5_020)));
     }
 
     /// The worker removes every task that it was not assigned, and the builder every step that it finds at startup.
